@@ -13,6 +13,7 @@ use weft_sdk::{Client, ErrorCode};
 
 use super::described_cut::{DescribedCut, TopicAtCut, copy_delayed};
 use super::drain::POLL_PAUSE;
+use super::switch_checks::audit_topic;
 use super::weft_source::identity_of;
 use super::{CopiedCut, MirrorHandle, MirrorOptions, MirrorSource, Standby, StandbyTopic, WeftSource};
 use crate::concurrent::try_all;
@@ -58,7 +59,7 @@ pub(super) async fn reverse_if_due(
     }
 
     let mut own = describe(&mirror.client).await?;
-    let audit_topic = format!("default/{}", status.audit_topic);
+    let audit_topic = audit_topic(&status);
     let mut topics = Vec::new();
     for topic in std::mem::take(&mut own.topics) {
         let name = topic.snapshot.topic.full_name();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{MirrorPhase, MirrorPromotion, MirrorStatus, WriteMode};
-use weft_sdk::Client;
+use weft_sdk::{Client, ClusterStatus};
 
 use super::standby::full_name;
 use super::{Checkpoint, KafkaOffset, MirrorSource};
@@ -130,4 +130,9 @@ pub(super) async fn topic_names(client: &Client) -> Result<BTreeSet<String>, Err
     let mut topics = client.in_namespace("*").topics().list().await?;
     topics.retain(|topic| !topic.name.starts_with(CHECKPOINTS_PREFIX));
     Ok(topics.iter().map(|topic| format!("{}/{}", topic.namespace, topic.name)).collect())
+}
+
+/// Returns a cluster's audit topic as `NAMESPACE/NAME`. No topic has that name if auditing is off.
+pub(super) fn audit_topic(status: &ClusterStatus) -> String {
+    format!("default/{}", status.audit_topic)
 }

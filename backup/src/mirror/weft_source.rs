@@ -10,7 +10,7 @@ use weft_sdk::{Client, ErrorCode};
 use super::described_cut::{Definitions, DescribedCut, copy_delayed};
 use super::running_calls::RunningCalls;
 use super::standby::RetentionNeed;
-use super::switch_checks::{is_read_only, topic_names};
+use super::switch_checks::{audit_topic, is_read_only, topic_names};
 use super::topic_copies::copy_all;
 use super::{
     CopiedCut, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain, kafka_members, producers,
@@ -222,10 +222,10 @@ impl WeftSource {
             origin: snapshot.origin.or(Some(TopicOrigin { cluster_id: self.cluster_id, topic: topic.id })),
         };
         match standby.topic(&source).await {
-            Err(error)
-                if error.code() == Some(ErrorCode::PermissionDenied)
-                    && error.to_string().contains("is the audit topic") =>
-            {
+            Err(error) if error.code() == Some(ErrorCode::PermissionDenied) => {
+                if topic.full_name() != audit_topic(&standby.client().cluster().status().await?) {
+                    return Err(error);
+                }
                 (self.on_notice)(&format!(
                     "topic {} is not mirrored, because it is the standby's audit topic",
                     topic.full_name()

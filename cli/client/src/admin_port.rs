@@ -20,8 +20,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The path of the cluster view, which includes the ID of the node's cluster.
 pub const VIEW: &str = "/debug/view";
-/// Text that identifies the error which a TLS-only admin port returns to a plaintext client.
-const WANTS_TLS: &str = "admin.tls";
 
 /// The address of a node's admin port, and how to connect to it.
 pub struct AdminPort {
@@ -49,9 +47,10 @@ impl AdminPort {
     /// Fails as [`AdminPort::page`] does, or if the node belongs to another cluster.
     pub async fn open(listen: SocketAddr, target: &Target, cluster_id: Option<u64>) -> Result<AdminPort, String> {
         let mut port = AdminPort::plain(listen);
-        let view = match port.page(VIEW).await {
-            Err(why) if why.contains(WANTS_TLS) => port.secure(target).await?,
-            view => view?,
+        let view = match port.request(VIEW).await? {
+            // The request is valid, so only a port that requires TLS rejects it with this status.
+            (StatusCode::BAD_REQUEST, _) => port.secure(target).await?,
+            response => port.page_of(response)?,
         };
         let view: Value = serde_json::from_str(&view).unwrap_or_default();
         // A cluster ID of 0 means that the node has not joined a cluster yet.
@@ -86,13 +85,23 @@ impl AdminPort {
     /// # Errors
     /// Returns the node's error message, or the reason why it did not respond.
     pub async fn page(&self, path: &str) -> Result<String, String> {
+        self.page_of(self.request(path).await?)
+    }
+
+    fn page_of(&self, response: (StatusCode, String)) -> Result<String, String> {
+        match response {
+            (StatusCode::OK, page) => Ok(page),
+            (StatusCode::NOT_FOUND, _) => {
+                Err(format!("{} is not a Weft admin port; check --admin-listen", self.address))
+            }
+            (_, why) => Err(why),
+        }
+    }
+
+    async fn request(&self, path: &str) -> Result<(StatusCode, String), String> {
         let address = self.address;
         match tokio::time::timeout(REQUEST_TIMEOUT, self.get(path)).await {
-            Ok(Ok((StatusCode::OK, page))) => Ok(page),
-            Ok(Ok((StatusCode::NOT_FOUND, _))) => {
-                Err(format!("{address} is not a Weft admin port; check --admin-listen"))
-            }
-            Ok(Ok((_, why))) => Err(why),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) if self.tls.is_some() => {
                 Err(format!("TLS connection to {address} failed: {error}; check --tls-ca and --tls-cert"))
             }
@@ -155,6 +164,13 @@ pub(crate) mod tests {
         let empty =
             stub_server("HTTP/1.1 200 OK\r\ncontent-length: 30\r\n\r\n{\"cluster\":\"0000000000000000\"}").await;
         assert_eq!(open(empty, Some(7)).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn switches_to_tls_whatever_the_wording_of_the_rejection() {
+        let node = stub_server("HTTP/1.1 400 Bad Request\r\ncontent-length: 9\r\n\r\nuse https").await;
+        let error = AdminPort::open(node, &Target::new(TargetFlags::default()), None).await.map(drop).unwrap_err();
+        assert_ne!(error, "use https", "the request is not repeated with TLS");
     }
 
     #[test]
