@@ -33,9 +33,9 @@ pub(super) struct Manifest {
 pub(super) struct NamespaceRules<'a> {
     /// Applies unless a file names another.
     pub(super) default: &'a str,
-    /// Whether `default` comes from `--namespace`, which makes any other namespace doubtful.
+    /// Whether `default` comes from `--namespace`, which excludes all other namespaces.
     pub(super) is_explicit: bool,
-    /// Whether a doubtful namespace is an error even if the file is more likely correct.
+    /// Whether a `namespace` line that may begin a concatenated file is always an error.
     pub(super) is_strict: bool,
 }
 
@@ -135,11 +135,6 @@ impl Manifest {
             }
         }
         manifest.remove_duplicates()?;
-
-        let flag = names::namespace_or_default(rules.default);
-        for other in manifest.namespaces.iter().filter(|namespace| rules.is_explicit && *namespace != flag) {
-            manifest.warnings.push(format!("the files name the namespace {other}, which overrides --namespace {flag}"));
-        }
         Ok(manifest)
     }
 
@@ -294,7 +289,7 @@ fn definition(
 fn checked(namespace: String, setting: &Setting, rules: NamespaceRules<'_>) -> Result<String, SettingError> {
     names::check("namespace", &namespace).map_err(|problem| SettingError::new(setting, problem))?;
     let flag = names::namespace_or_default(rules.default);
-    if rules.is_explicit && rules.is_strict && namespace != flag {
+    if rules.is_explicit && namespace != flag {
         let problem = format!("{namespace} conflicts with --namespace {flag}; remove one of them");
         return Err(SettingError::new(setting, problem));
     }

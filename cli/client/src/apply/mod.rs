@@ -51,7 +51,7 @@ use self::snapshot::{Scope, Snapshot};
 /// The pause between two attempts of `--wait`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// `flag` is the value of `--namespace`. Unlike a context's namespace, it excludes all others from `--prune`.
+/// `flag` is the value of `--namespace`. Unlike a context's namespace, it excludes all others.
 pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let rules = NamespaceRules { default: &target.namespace, is_explicit: flag.is_some(), is_strict: args.prune };
     let manifest = Manifest::parse(&input::read_all(&args.file)?, rules)?;

@@ -55,17 +55,13 @@ fn concatenated_exports_keep_their_namespaces() {
 }
 
 #[test]
-fn the_namespace_flag_excludes_other_namespaces_only_when_pruning() {
-    let flag = NamespaceRules { default: "shop", is_explicit: true, is_strict: true };
+fn the_namespace_flag_excludes_other_namespaces() {
+    let flag = NamespaceRules { default: "shop", is_explicit: true, is_strict: false };
     assert_eq!(objects(&format!("{SHOP}---\n{UNNAMED}"), flag).unwrap(), "topic a in shop, topic c in shop");
     for (text, line) in [(BANK.to_owned(), "f:1:"), (format!("{UNNAMED}namespace = 'bank'"), "f:3:")] {
         let error = objects(&text, flag).unwrap_err();
         assert!(error.starts_with(line) && error.contains("bank conflicts with --namespace shop"), "{error}");
     }
-    assert_eq!(
-        objects(BANK, NamespaceRules { is_strict: false, ..flag }).unwrap(),
-        "topic b in bank, the files name the namespace bank, which overrides --namespace shop"
-    );
     let context = NamespaceRules { is_explicit: false, ..flag };
     assert_eq!(objects(BANK, context).unwrap(), "topic b in bank");
 }
