@@ -28,6 +28,7 @@ mod running_calls;
 mod session;
 mod standby;
 mod switch_checks;
+mod target_checks;
 mod topic_copies;
 mod weft_source;
 mod writer;
@@ -101,6 +102,8 @@ pub struct MirrorOptions {
     pub interval: Duration,
     /// How long a switch waits for consumers, for keyed and queued calls, and for open Kafka transactions.
     pub drain: Duration,
+    /// Lets a new mirror of a Weft cluster write to a cluster that has its own topics.
+    pub allows_own_topics: bool,
     /// Receives messages for the operator.
     pub on_notice: WaitNotice,
     /// Ends [`run`], or cancels a [`switch`] that has not reached its promotion.
@@ -113,6 +116,7 @@ impl Default for MirrorOptions {
             name: "default".into(),
             interval: Duration::from_secs(2),
             drain: Duration::from_secs(10),
+            allows_own_topics: false,
             on_notice: Arc::new(|_| ()),
             stop: CancellationToken::new(),
         }

@@ -14,7 +14,7 @@ use super::reversal::reverse_if_due;
 use super::round_result::{CompletedCut, RoundResult};
 use super::session::MirrorSession;
 use super::switch_checks::{check_can_begin, check_can_promote, check_is_repetition};
-use super::weft_source::identity_of;
+use super::target_checks::check_target;
 use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, fence, producers, promote};
 use crate::error::Error;
 use crate::ids::random;
@@ -284,13 +284,9 @@ impl<'a> MirrorProcess<'a> {
     }
 
     async fn attach(&mut self, source: &mut impl MirrorSource) -> Result<MirrorSession, Error> {
-        let source = source.identity().await?;
-        if source == identity_of(self.mirror.client.cluster().status().await?.cluster_id) {
-            return Err(Error::Stopped(
-                "the source and the standby are the same cluster; pass the standby with --server".into(),
-            ));
-        }
-        let attach = AttachMirror { source, takes_over: self.takes_over, is_switch: self.is_switch };
+        let identity = source.identity().await?;
+        Box::pin(check_target(&self.mirror, source, &identity, self.options)).await?;
+        let attach = AttachMirror { source: identity, takes_over: self.takes_over, is_switch: self.is_switch };
         let status = match self.mirror.change(Change::Attach(attach)).await {
             Err(error) if error.code() == Some(ErrorCode::FailedPrecondition) => {
                 return Err(Error::Stopped(error.to_string()));

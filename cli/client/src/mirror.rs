@@ -59,7 +59,12 @@ async fn with_source(
         true => eprintln!("{}", json!({"notice": notice})),
         false => eprintln!("weft: {notice}"),
     });
-    let options = MirrorOptions { name: args.name.clone(), on_notice, ..MirrorOptions::default() };
+    let options = MirrorOptions {
+        name: args.name.clone(),
+        allows_own_topics: args.allow_own_topics,
+        on_notice,
+        ..MirrorOptions::default()
+    };
 
     if !args.kafka.from_kafka.is_empty() {
         return Box::pin(perform(action, kafka::source(args, &target.namespace)?, options, target, output)).await;

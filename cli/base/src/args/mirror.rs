@@ -119,6 +119,10 @@ pub struct MirrorSourceArgs {
     /// Do not copy this topic. Write NAMESPACE/TOPIC for another namespace of a Weft source. Repeatable.
     #[arg(long = "exclude-topic", value_name = "TOPIC")]
     pub excluded_topics: Vec<String>,
+    /// Create the mirror of a Weft source although the standby has its own topics. The standby gets the source's roles,
+    /// passwords and tokens.
+    #[arg(long)]
+    pub allow_own_topics: bool,
     #[command(flatten)]
     pub kafka: KafkaSourceArgs,
 }

@@ -30,6 +30,7 @@ fn an_id_returns_its_own_file_or_none() {
         standby.client.topics().create("own", 1).await?;
         let payslip = sites.source.create_with_file("payslips").await?;
         let avatar = sites.source.create_with_file("avatars").await?;
+        sites.copy_beside_own_topics().await;
         sites.switch().await?;
         assert_eq!(standby.download(&payslip).await?, (200, "payslips".into()));
         assert_eq!(standby.download(&avatar).await?, (200, "avatars".into()));
@@ -45,6 +46,7 @@ fn an_id_that_both_clusters_have_issued_is_rejected() {
     run(2072, 1, |sites| async move {
         let id = sites.standby.create_with_file("payslips").await?;
         assert_eq!(sites.source.create_with_file("avatars").await?, id);
+        sites.copy_beside_own_topics().await;
         sites.switch().await?;
 
         let (status, body) = sites.standby.download(&id).await?;

@@ -3,12 +3,12 @@
 use tokio::time::timeout;
 use weft_backup::mirror::{self, MirrorOptions, WeftSource};
 use weft_kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use weft_proto::v1::WriteMode;
+use weft_proto::v1::{Permission, Role, WriteMode};
 use weft_sdk::kafka_groups::KafkaGroupOffset;
 use weft_sim::workload::kafka::transactions::client::Broker;
 use weft_sim::workload::queries::eventually;
 
-use super::{Sites, options, plan, run, run_plan};
+use super::{Sites, SourceProtocol, options, plan, run, run_plan, run_with_each_protocol};
 use crate::scenarios::ms;
 
 async fn switch_orders(sites: &Sites) -> turmoil::Result {
@@ -24,12 +24,71 @@ async fn assert_only_the_standby_is_writable(sites: &Sites) -> turmoil::Result {
     Ok(())
 }
 
+/// Returns the error with which a new mirror stops, after checking that it has not changed its target.
+async fn refusal(sites: &Sites) -> String {
+    let target = &sites.standby.client;
+    let state = async || {
+        let mirrors = target.cluster().status().await.expect("a status").mirrors.len();
+        (mirrors, target.access().roles().await.expect("the roles"))
+    };
+    let before = state().await;
+    let outcome = timeout(ms(5_000), sites.follow()).await.expect("the mirror stops").expect("it does not panic");
+    assert_eq!(state().await, before);
+    outcome.expect_err("it is refused").to_string()
+}
+
+#[test]
+fn exchanged_clusters_do_not_change_production() {
+    run(2087, 1, |sites| async move {
+        sites.copy().await;
+        let role = Role { name: "tester".into(), allows: vec![Permission::Subscribe.into()], ..Role::default() };
+        sites.standby.client.access().set_role(role).await?;
+
+        let sites = sites.reversed();
+        let error = refusal(&sites).await;
+        assert!(error.contains("exchange --server and --from"), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_new_mirror_needs_consent_to_write_beside_other_topics() {
+    run(2088, 1, |sites| async move {
+        sites.standby.client.topics().create("orders", 1).await?;
+        let error = refusal(&sites).await;
+        assert!(error.contains("default/orders") && error.contains("--allow-own-topics"), "{error}");
+
+        sites.copy_beside_own_topics().await;
+        sites.switch().await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_mistaken_name_leaves_no_second_mirror() {
+    run_with_each_protocol(2089, |sites| async move {
+        let standby = &sites.standby.client;
+        sites.source.client.topics().create("orders", 1).await?;
+        sites.copy().await;
+
+        let other = MirrorOptions { name: "other".into(), ..options() };
+        let outcome = match sites.protocol {
+            SourceProtocol::Weft => Box::pin(mirror::switch(standby, &mut sites.weft_source(), &other)).await,
+            SourceProtocol::Kafka => Box::pin(mirror::switch(standby, &mut sites.kafka_source(), &other)).await,
+        };
+        let error = outcome.expect_err("the source has a mirror").to_string();
+        assert!(error.contains("pass --name default"), "{error}");
+        assert_eq!(standby.cluster().status().await?.mirrors.len(), 1);
+        Ok(())
+    });
+}
+
 #[test]
 fn another_mirror_cannot_reopen_a_retired_source() {
     run(2081, 1, |sites| async move {
         switch_orders(&sites).await?;
         let standby = &sites.standby.client;
-        let other = MirrorOptions { name: "other".into(), ..options() };
+        let other = MirrorOptions { name: "other".into(), allows_own_topics: true, ..options() };
         let mut source = sites.weft_source();
         Box::pin(mirror::switch(standby, &mut source, &other)).await.expect_err("the source is retired");
         assert_only_the_standby_is_writable(&sites).await?;

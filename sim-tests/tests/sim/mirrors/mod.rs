@@ -241,6 +241,18 @@ impl Sites {
         }
     }
 
+    /// Creates the mirror of a Weft source in a standby that has its own topics, and copies one cut.
+    async fn copy_beside_own_topics(&self) {
+        let options = MirrorOptions { allows_own_topics: true, ..options() };
+        let mut source = self.weft_source();
+        let has_cut = async || self.status().await?.round;
+        tokio::select! {
+            biased;
+            _ = eventually("the mirror has a cut", has_cut) => {}
+            outcome = Box::pin(mirror::run(&self.standby.client, &mut source, &options)) => panic!("{outcome:?}"),
+        }
+    }
+
     /// Runs a process until it has caught up.
     async fn copy(&self) {
         let process = self.follow();

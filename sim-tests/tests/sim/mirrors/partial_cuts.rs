@@ -244,6 +244,9 @@ fn a_topic_that_needs_an_operator_fails_a_switch_but_not_the_other_topics() {
         for topic in ["taken", "orders"] {
             source.client.topics().create(topic, 1).await?;
         }
+        if sites.protocol == super::SourceProtocol::Weft {
+            sites.copy_beside_own_topics().await;
+        }
         let _process = sites.follow();
         let error = sites.switch().await.expect_err("a topic is missing").to_string();
         assert!(error.contains("the standby has its own") && error.contains("the switch is cancelled"), "{error}");
