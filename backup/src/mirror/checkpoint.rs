@@ -69,12 +69,18 @@ pub(super) struct PartitionCheckpoint {
     pub(super) redeliveries: BTreeMap<u32, Vec<u64>>,
 }
 
-/// The access rules that the previous checkpoint had and this one lacks. The standby's own rules are never among them.
+/// The definitions that the previous checkpoint had and this one lacks. The standby's own are never among them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct RemovedRules {
     pub(super) roles: Vec<String>,
     /// `weft.v1.Grant`
     pub(super) grants: Vec<Value>,
+    /// The namespaces and names of the services that have lost all settings.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) services: BTreeSet<(String, String)>,
+    /// The namespaces that have lost their quota.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) quotas: BTreeSet<String>,
 }
 
 /// The part that lists the others.
@@ -224,6 +230,9 @@ mod tests {
             "missing": [{"name": "default/a", "id": 7, "cut_ms": 5}, {"name": "default/b", "id": null, "cut_ms": null}],
         }));
         round_trip::<RemovedRules>(&json!({"roles": ["reader"], "grants": [{"role": "reader", "to": "ann"}]}));
+        round_trip::<RemovedRules>(
+            &json!({"roles": [], "grants": [], "services": [["shop", "http:cart"]], "quotas": ["shop"]}),
+        );
         round_trip::<TopicCheckpoint>(&json!({
             "saved": manifest::Topic::default(),
             "partitions": [{"bounds": {"endOffset": "9"}, "delayed": [extent], "redeliveries": {"3": [4]}}],

@@ -1,9 +1,12 @@
 //! Applies the definitions that the standby's readers need before a promotion: schemas, access rules and credentials.
+//!
+//! Whatever the source has removed is removed too. A reversed standby still has its services and quotas, and a promotion only sets
+//! those that the source has.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use weft_proto::v1::{Grant, Schema};
+use weft_proto::v1::{Grant, Quota, Schema, Service};
 use weft_sdk::{Client, ErrorCode, Retry};
 
 use super::Checkpoint;
@@ -12,18 +15,30 @@ use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::format::manifest::Cluster;
 use crate::restore::definitions::{access, message, set_schemas};
+use crate::restore::services::{has_settings, reset_service};
 
 impl RemovedRules {
-    /// Returns the rules that any checkpoint of `earlier` has, and `checkpoint` lacks.
-    pub(super) fn since(earlier: &[&Checkpoint], checkpoint: &Checkpoint) -> RemovedRules {
+    /// Returns the definitions that any checkpoint of `earlier` has, and `checkpoint` lacks.
+    pub(super) fn since(earlier: &[&Checkpoint], checkpoint: &Checkpoint) -> Result<RemovedRules, Error> {
         let mut removed = RemovedRules::default();
-        let Some(after) = &checkpoint.cluster else { return removed };
+        let Some(after) = &checkpoint.cluster else { return Ok(removed) };
         for before in earlier.iter().filter_map(|checkpoint| checkpoint.cluster.as_ref()) {
             removed.roles.extend(role_names(before).difference(&role_names(after)).cloned());
             removed.grants.extend(without(&before.grants, &after.grants));
+            removed.services.extend(configured_services(before)?.difference(&configured_services(after)?).cloned());
+            removed.quotas.extend(limited_namespaces(before)?.difference(&limited_namespaces(after)?).cloned());
         }
-        removed
+        Ok(removed)
     }
+}
+
+fn configured_services(cluster: &Cluster) -> Result<BTreeSet<(String, String)>, Error> {
+    let services: Vec<Service> = cluster.services.iter().map(message).collect::<Result<_, _>>()?;
+    Ok(services.into_iter().filter(has_settings).map(|service| (service.namespace, service.name)).collect())
+}
+
+fn limited_namespaces(cluster: &Cluster) -> Result<BTreeSet<String>, Error> {
+    cluster.quotas.iter().map(|quota| Ok(message::<Quota>(quota)?.namespace)).collect()
 }
 
 fn role_names(cluster: &Cluster) -> BTreeSet<String> {
@@ -59,6 +74,14 @@ pub(super) async fn apply(
     for role in &checkpoint.removed.roles {
         refused.extend(rejection(&format!("deletion of role {role}"), client.access().delete_role(role).await)?);
     }
+    for (namespace, name) in &checkpoint.removed.services {
+        let reset = reset_service(&client.in_namespace(namespace), name).await;
+        refused.extend(rejection(&format!("removal of the settings of service {namespace}/{name}"), reset)?);
+    }
+    for namespace in &checkpoint.removed.quotas {
+        let deleted = client.access().set_quota(Quota { namespace: namespace.clone(), ..Quota::default() }).await;
+        refused.extend(rejection(&format!("deletion of the quota of namespace {namespace}"), deleted.map(drop))?);
+    }
 
     let changed = checkpoint
         .topics
@@ -72,7 +95,9 @@ pub(super) async fn apply(
 fn rejection(subject: &str, outcome: Result<(), weft_sdk::Error>) -> Result<Option<String>, Error> {
     match outcome {
         Err(error) if error.retry() != Retry::Never => Err(error.into()),
-        Err(error) if !matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownTopic) => {
+        Err(error)
+            if !matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownTopic | ErrorCode::UnknownService) =>
+        {
             Ok(Some(format!("{subject}: {error}")))
         }
         _ => Ok(None),

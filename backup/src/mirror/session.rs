@@ -195,7 +195,7 @@ impl MirrorSession {
         let mut report = MirrorReport { epoch: self.standby.epoch, ..MirrorReport::default() };
         let mut status = self.standby.status();
         if let Some(complete) = &mut complete {
-            complete.removed = RemovedRules::since(&[&self.revealed], complete);
+            complete.removed = RemovedRules::since(&[&self.revealed], complete)?;
             let (position, parts) = complete.store(&self.standby).await?;
             self.complete_parts = parts;
             self.reveals_partial_cuts = false;
@@ -208,7 +208,7 @@ impl MirrorSession {
         used.extend(self.pending.iter().flat_map(PendingCut::parts));
         if let Some(partial) = partial {
             let before = Vec::from_iter([&self.revealed].into_iter().chain(complete.as_deref()));
-            partial.removed = RemovedRules::since(&before, partial);
+            partial.removed = RemovedRules::since(&before, partial)?;
             let (position, parts) = partial.store(&self.standby).await?;
             round.partial_checkpoint = Some(position);
             used.extend(parts);

@@ -13,7 +13,7 @@ pub(crate) mod positions;
 mod revocations;
 mod schedules;
 mod selection;
-mod services;
+pub(crate) mod services;
 mod topics;
 mod until;
 

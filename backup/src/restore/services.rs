@@ -10,12 +10,25 @@ pub(super) async fn set_service(
     service: &v1::Service,
     descriptors: Option<Bytes>,
 ) -> Result<(), Refusal> {
-    if without_settings(service) == *service && has_default_names(service) {
+    if !has_settings(service) && has_default_names(service) {
         // Its instances create it again.
         return Ok(());
     }
     let service = &with_original_defaults(service);
     create(&client.services(), service, request(service, descriptors)).await
+}
+
+/// Removes a service's settings. Its instances stay registered, with their routes.
+pub(crate) async fn reset_service(client: &Client, name: &str) -> Result<(), Refusal> {
+    let service =
+        v1::Service { name: name.to_owned(), balance: v1::Balance::LeastRequest.into(), ..Default::default() };
+    let request = v1::ConfigureServiceRequest { set_policies: true, set_routes: false, ..request(&service, None) };
+    client.services().update(request).await.map(drop)
+}
+
+/// Whether a service has more than its instances have registered.
+pub(crate) fn has_settings(service: &v1::Service) -> bool {
+    without_settings(service) != *service
 }
 
 /// Returns a service as it is if it was only registered. Any field that is not named here counts as a setting.
@@ -46,12 +59,13 @@ fn request(service: &v1::Service, descriptors: Option<Bytes>) -> v1::ConfigureSe
         idempotent_methods: service.idempotent_methods.clone(),
         set_idempotent_methods: true,
         oneway_methods: service.oneway_methods.clone(),
-        set_oneway_methods: !service.oneway_methods.is_empty(),
+        set_oneway_methods: true,
         call_keys: service.call_keys.clone(),
         set_call_keys: true,
         routes: if is_http { service.grpc_services.clone() } else { Vec::new() },
         set_routes: is_http,
-        set_descriptors: descriptors.is_some(),
+        // Early backups lack the descriptors of a service that has some.
+        set_descriptors: descriptors.is_some() || service.descriptors_bytes == 0,
         descriptors: descriptors.unwrap_or_default(),
         timeout_ms: Some(service.timeout_ms),
         ..Default::default()
@@ -74,7 +88,7 @@ async fn create(
     };
     services.update(request).await?;
     // Routes and aliases alone do not keep a service without instances, so such a service stays retained.
-    if !service.retained && without_settings(service) != *service {
+    if !service.retained && has_settings(service) {
         // A change without `create` resets the flag.
         services.update(v1::ConfigureServiceRequest { service: service.name.clone(), ..Default::default() }).await?;
     }

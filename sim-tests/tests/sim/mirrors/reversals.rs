@@ -8,7 +8,7 @@ use weft_backup::mirror::{self, PromoteOptions, WeftSource};
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use weft_proto::v1::schedule::When;
-use weft_proto::v1::{CatchUp, Schedule, WriteMode};
+use weft_proto::v1::{CatchUp, ConfigureServiceRequest, Policy, Quota, Schedule, WriteMode};
 use weft_sdk::kafka_groups::KafkaGroupOffset;
 use weft_sdk::{Event, GroupSettings, StartAt};
 use weft_sim::workload::kafka::transactions::client::Broker;
@@ -111,6 +111,47 @@ fn timers_groups_and_offsets_return_with_the_second_switch() {
         let times: Vec<i64> =
             ticks.iter().map(|(.., tick)| tick.headers["weft-tick-ms"].parse().expect("a time")).collect();
         assert!(times.len() > 18 && times.windows(2).all(|pair| pair[1] - pair[0] == 1_000), "{times:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn removed_service_settings_and_quotas_stay_removed_after_the_second_switch() {
+    run(2146, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        let public = |name: &str| ConfigureServiceRequest {
+            service: name.into(),
+            policies: vec![Policy { public: true, ..Policy::default() }],
+            set_policies: true,
+            create: true,
+            ..Default::default()
+        };
+        let cart = ConfigureServiceRequest {
+            service: "thrift:Cart".into(),
+            set_oneway_methods: true,
+            create: true,
+            ..Default::default()
+        };
+        let oneway = ConfigureServiceRequest { oneway_methods: vec!["thrift:Cart/note".into()], ..cart.clone() };
+        for request in [public("http:reports"), public("http:shop"), oneway] {
+            source.client.services().update(request).await?;
+        }
+        let quota = Quota { namespace: "shop".into(), ..Quota::default() };
+        source.client.access().set_quota(Quota { topics_max: 1, ..quota.clone() }).await?;
+        sites.switch().await?;
+
+        standby.client.services().delete("http:reports").await?;
+        standby.client.services().update(cart).await?;
+        standby.client.access().set_quota(quota).await?;
+        let definitions =
+            async |site: &Site| (site.client.services().list().await.ok(), site.client.access().quotas().await.ok());
+        let wanted = definitions(standby).await;
+        assert_eq!(wanted.0.as_ref().map(Vec::len), Some(2));
+
+        let sites = sites.reversed();
+        sites.copy().await;
+        sites.switch().await?;
+        assert_eq!(definitions(&sites.standby).await, wanted);
         Ok(())
     });
 }
