@@ -1,33 +1,27 @@
 //! Chooses the backup of a restore that names none.
 
-use super::RestoreOptions;
+use super::until::backups_before;
 use crate::error::Error;
 use crate::format::manifest::BackupSummary;
 
-/// Returns the ID of the newest of `backups`, which are ordered by age. Warns if they are from several clusters.
+/// Returns the ID of the newest of `backups`, which are ordered by age, or of the newest before `until_ms`.
 ///
 /// # Errors
-/// Another cluster has backups too, and the newest is empty or would be restored over itself. This happens if the scheduled backup
-/// of a lost cluster's replacement runs before the restore.
-pub(super) fn default_backup(
-    backups: &[BackupSummary],
-    target_cluster_id: u64,
-    options: &RestoreOptions,
-    warnings: &mut Vec<String>,
-) -> Result<String, Error> {
-    let Some(newest) = backups.last() else { return Ok(String::new()) };
-    let Some(other) = backups.iter().rfind(|backup| backup.cluster != newest.cluster) else {
-        return Ok(newest.id.clone());
-    };
-
-    let choices =
-        format!("the location has backups of several clusters, such as {} and {}", describe(newest), describe(other));
-    let is_whole = options.topics.is_empty() && !options.is_copy();
-    if newest.events == 0 || is_whole && newest.cluster == format!("{target_cluster_id:016x}") {
-        return Err(Error::Refused(format!("{choices}; choose one with --backup")));
+/// `Refused` if the backups are from several clusters, because the newest can be from staging or from an empty replacement.
+pub(super) fn default_backup(mut backups: Vec<BackupSummary>, until_ms: Option<i64>) -> Result<String, Error> {
+    if let Some(newest) = backups.last()
+        && let Some(other) = backups.iter().rfind(|backup| backup.cluster != newest.cluster)
+    {
+        return Err(Error::Refused(format!(
+            "the location has backups of several clusters, such as {} and {}; choose one with --backup",
+            describe(newest),
+            describe(other)
+        )));
     }
-    warnings.push(format!("{choices}; the newest was restored"));
-    Ok(newest.id.clone())
+    if let Some(until_ms) = until_ms {
+        backups = backups_before(backups, until_ms)?;
+    }
+    Ok(backups.pop().map(|newest| newest.id).unwrap_or_default())
 }
 
 fn describe(backup: &BackupSummary) -> String {

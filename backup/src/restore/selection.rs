@@ -8,7 +8,7 @@ use weft_sdk::Client;
 
 use super::RestoreOptions;
 use super::default_backup::default_backup;
-use super::until::{self, LaterBackups};
+use super::until::LaterBackups;
 use crate::error::Error;
 use crate::format::manifest::{BackupSummary, Cluster, Manifest, Topic};
 use crate::store::location::{BackupLocation, list_backups};
@@ -36,13 +36,9 @@ impl Selection {
         status: &ClusterStatus,
         warnings: &mut Vec<String>,
     ) -> Result<Selection, Error> {
-        let backup = match (&options.backup, options.until_ms) {
-            (Some(id), _) => id.clone(),
-            (None, None) => default_backup(&list_backups(location).await?, status.cluster_id, options, warnings)?,
-            (None, Some(until_ms)) => {
-                let earlier = until::backups_before(list_backups(location).await?, until_ms)?;
-                default_backup(&earlier, status.cluster_id, options, warnings)?
-            }
+        let backup = match &options.backup {
+            Some(id) => id.clone(),
+            None => default_backup(list_backups(location).await?, options.until_ms)?,
         };
         let (head, Manifest { mut topics, cluster }) = location.manifest(&backup).await?;
 

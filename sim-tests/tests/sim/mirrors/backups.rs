@@ -49,7 +49,7 @@ fn a_backup_of_a_standby_warns_until_its_promotion() {
 }
 
 #[test]
-fn a_restore_does_not_choose_the_backup_of_the_replacement() {
+fn a_restore_does_not_choose_between_the_backups_of_several_clusters() {
     run(2092, 1, |sites| async move {
         let location = BackupLocation::in_memory();
         let mut ids = Vec::new();
@@ -58,6 +58,9 @@ fn a_restore_does_not_choose_the_backup_of_the_replacement() {
             site.publish(topic, "first").await?;
             ids.push(back_up(&site.client, &location).await?.head.id);
         }
+
+        let into_the_older = restore(&sites.source.client, &location, &RestoreOptions::default()).await;
+        assert!(into_the_older.is_err_and(|error| error.to_string().contains("choose one with --backup")));
 
         let restore = async |backup| {
             let options = RestoreOptions { backup, ..RestoreOptions::default() };
