@@ -266,7 +266,7 @@ fn positions(topic: &TopicCheckpoint) -> Result<Vec<Positions>, Error> {
 
 async fn restore_kafka_groups(target: &TopicRestore, positions: &[Positions]) -> Result<Vec<String>, Error> {
     let mut report = RestoreReport::default();
-    kafka_groups::restore(target, positions, false, &mut report).await;
+    kafka_groups::restore(target, positions, false, kafka_groups::LaterOffsets::Rewind, &mut report).await;
     Ok(report.refused)
 }
 

@@ -55,7 +55,7 @@ pub(super) async fn check_can_promote(standby: &Client, checkpoint: &Checkpoint)
         for topic in topics.iter().map(|topic| &topic.saved).filter(|topic| topic.namespace == group.namespace) {
             let is_committed = |saved: &KafkaOffset| {
                 let mut offsets = current.iter().filter(|it| it.topic == topic.name && it.partition == saved.partition);
-                offsets.any(|it| it.offset >= saved.offset.cast_signed())
+                offsets.any(|it| it.offset == saved.offset.cast_signed())
             };
             if !topic.kafka_groups.get(&group.name).is_none_or(|saved| saved.iter().all(is_committed)) {
                 return Err(Error::Refused(format!(

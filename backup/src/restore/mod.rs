@@ -198,7 +198,7 @@ async fn restore_definitions(
     let refused_groups = definitions::groups(targets, &positions).await?;
     restored.refused.extend(refused_groups.iter().flatten().cloned());
     for (target, positions) in targets.iter().zip(&positions) {
-        kafka_groups::restore(target, positions, options.is_copy(), restored).await;
+        kafka_groups::restore(target, positions, options.is_copy(), kafka_groups::LaterOffsets::Keep, restored).await;
     }
     if !options.is_copy() {
         restored.refused.extend(schedules::create_paused(targets, now_ms()).await?);

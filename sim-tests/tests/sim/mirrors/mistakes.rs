@@ -164,6 +164,25 @@ fn a_switch_after_a_rehearsed_promotion_fails() {
 }
 
 #[test]
+fn a_trial_consumer_on_the_standby_makes_its_group_skip_nothing() {
+    run_with_each_protocol(2090, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        let committed = |offset| vec![KafkaGroupOffset { topic: "orders".into(), offset, ..Default::default() }];
+        source.client.topics().create("orders", 1).await?;
+        for order in ["processed", "waiting"] {
+            source.publish("orders", order).await?;
+        }
+        source.client.kafka_groups().set_offsets("billing", committed(1)).await?;
+        sites.copy().await;
+        standby.client.kafka_groups().set_offsets("billing", committed(2)).await?;
+
+        sites.switch().await?;
+        assert_eq!(standby.client.kafka_groups().describe("billing").await?.offsets[0].offset, 1);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_kafka_consumer_on_the_standby_fails_a_switch_before_it_stops_the_source() {
     run(2085, 1, |sites| async move {
         let Sites { source, standby, .. } = &sites;
