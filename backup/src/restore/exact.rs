@@ -3,11 +3,14 @@
 //! Each partition records how much of which backup it holds, so an interrupted restore resumes from there.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
-use weft_proto::v1::{GroupCursor, RestoreChunk, RestoreProgress, Topic};
+use tokio::time::{Instant, sleep};
+use weft_batch::EVENT_BYTES_MAX;
+use weft_proto::v1::{ConfigureTopicRequest, GroupCursor, RestoreChunk, RestoreProgress, Topic};
 use weft_sdk::{ErrorCode, TopicDescription};
 
 use super::CopyStats;
@@ -22,6 +25,10 @@ use crate::format::message::read;
 use crate::source::reader::describe_fully;
 use crate::store::location::BackupLocation;
 use crate::store::paths;
+
+/// How long a shard leader can take to learn a topic's new settings.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(30);
+const SETTINGS_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether a topic's events are from an earlier attempt that kept their offsets.
 ///
@@ -182,6 +189,33 @@ impl PartitionRestore<'_> {
     }
 
     async fn send(&self, chunk: RestoreChunk) -> Result<RestoreProgress, Error> {
+        let is_too_large =
+            |outcome: &Result<_, Error>| matches!(outcome, Err(error) if error.code() == Some(ErrorCode::TooLarge));
+        let mut outcome = self.send_once(chunk.clone()).await;
+        if is_too_large(&outcome) {
+            self.admit_any_size().await?;
+            let deadline = Instant::now() + SETTINGS_TIMEOUT;
+            while is_too_large(&outcome) && Instant::now() < deadline {
+                sleep(SETTINGS_PAUSE).await;
+                outcome = self.send_once(chunk.clone()).await;
+            }
+        }
+        outcome
+    }
+
+    /// Lets the topic store events above its limit, as a mirror of Kafka does: Kafka limits only the size of compressed batches.
+    ///
+    /// A topic remembers its highest limit as `event_bytes_peak`, which applies to restores, but not to publishers.
+    async fn admit_any_size(&self) -> Result<(), Error> {
+        for limit in [EVENT_BYTES_MAX as u32, self.target.settings.event_bytes_max] {
+            let name = self.target.name.clone();
+            let request = ConfigureTopicRequest { name, event_bytes_max: Some(limit), ..Default::default() };
+            self.target.client.topics().change(request).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_once(&self, chunk: RestoreChunk) -> Result<RestoreProgress, Error> {
         let chunk = RestoreChunk { source: self.target.source_id, ..chunk };
         match self.target.client.backups().restore_partition(&self.target.name, self.index, chunk).await {
             Err(error) if error.code() == ErrorCode::FailedPrecondition => Err(Error::Refused(format!(

@@ -6,9 +6,10 @@ mod until;
 use std::sync::Arc;
 
 use weft_backup::{BackupLocation, Error, RestoreOptions, RestoreReport};
-use weft_sdk::Client;
+use weft_proto::v1::ConfigureTopicRequest;
+use weft_sdk::{Client, ErrorCode};
 
-use super::{now_ms, run};
+use super::{Sites, SourceProtocol, now_ms, plan, run, run_plan};
 use crate::backups::back_up;
 
 async fn restore(client: &Client, location: &BackupLocation, options: &RestoreOptions) -> Result<RestoreReport, Error> {
@@ -70,6 +71,29 @@ fn a_restore_does_not_choose_between_the_backups_of_several_clusters() {
         assert!(error.to_string().contains(&ids[0]), "{error}");
         restore(Some(ids[0].clone())).await?;
         assert_eq!(sites.standby.values("orders").await, ["first"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn records_above_the_limit_survive_a_migration_from_kafka_and_a_restore() {
+    run_plan(plan(2094, 1, 2), |sites| async move {
+        let sites = Sites { protocol: SourceProtocol::Kafka, ..sites };
+        let replacement = &sites.others[0];
+        let large = "x".repeat(20_000);
+        let publish = async |site: &super::Site| site.send("documents", weft_sdk::event("", large.clone())).await;
+        sites.source.client.topics().create("documents", 1).await?;
+        publish(&sites.source).await?;
+        let lowered =
+            ConfigureTopicRequest { name: "documents".into(), event_bytes_max: Some(2_000), ..Default::default() };
+        sites.source.client.topics().change(lowered).await?;
+        sites.switch().await?;
+
+        let location = BackupLocation::in_memory();
+        back_up(&sites.standby.client, &location).await?;
+        restore(&replacement.client, &location, &RestoreOptions::default()).await?;
+        assert_eq!(replacement.values("documents").await, [large.as_str()]);
+        assert_eq!(publish(replacement).await.map(drop).map_err(|error| error.code()), Err(ErrorCode::TooLarge));
         Ok(())
     });
 }
