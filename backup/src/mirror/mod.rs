@@ -36,6 +36,8 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -93,6 +95,9 @@ pub struct SourceState {
     pub is_read_only: Option<bool>,
 }
 
+/// Checks that the standby protects events as well as the source does. Only the caller can connect without credentials.
+pub type AccessCheck = Arc<dyn Fn() -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
+
 /// The options of a mirror's process.
 #[derive(Clone)]
 pub struct MirrorOptions {
@@ -104,6 +109,8 @@ pub struct MirrorOptions {
     pub drain: Duration,
     /// Lets a new mirror of a Weft cluster write to a cluster that has its own topics.
     pub allows_own_topics: bool,
+    /// Runs before the process first attaches, once both clusters have responded.
+    pub check_access: AccessCheck,
     /// Receives messages for the operator.
     pub on_notice: WaitNotice,
     /// Ends [`run`], or cancels a [`switch`] that has not reached its promotion.
@@ -117,6 +124,7 @@ impl Default for MirrorOptions {
             interval: Duration::from_secs(2),
             drain: Duration::from_secs(10),
             allows_own_topics: false,
+            check_access: Arc::new(|| async { Ok(()) }.boxed()),
             on_notice: Arc::new(|_| ()),
             stop: CancellationToken::new(),
         }

@@ -286,6 +286,9 @@ impl<'a> MirrorProcess<'a> {
     async fn attach(&mut self, source: &mut impl MirrorSource) -> Result<MirrorSession, Error> {
         let identity = source.identity().await?;
         Box::pin(check_target(&self.mirror, source, &identity, self.options)).await?;
+        if self.reports.is_none() {
+            (self.options.check_access)().await?;
+        }
         let attach = AttachMirror { source: identity, takes_over: self.takes_over, is_switch: self.is_switch };
         let status = match self.mirror.change(Change::Attach(attach)).await {
             Err(error) if error.code() == Some(ErrorCode::FailedPrecondition) => {

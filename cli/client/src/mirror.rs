@@ -1,5 +1,6 @@
 //! `weft mirror`: runs `weft_backup::mirror` and prints its results.
 
+mod access;
 mod kafka;
 mod status;
 
@@ -73,23 +74,10 @@ async fn with_source(
         return Err(Failure::invalid("the source is missing; pass --from, --from-context or --from-kafka"));
     }
     let from = Target::new(context::complete(args.flags(), args.from_context.as_deref())?);
-    if !matches!(action, SourceAction::Cancel { .. }) && is_less_protected(target, &from).await {
-        (options.on_notice)(
-            "warning: the standby does not enforce access control, so anyone can read the events that the source protects; set \
-             access.mode = \"enforce\" there",
-        );
-    }
     let client = from.lazy_client(TIMEOUT)?;
+    let options = MirrorOptions { check_access: access::check(&from, target), ..options };
     let source = WeftSource::new(client, &args.excluded_topics, options.on_notice.clone());
     Box::pin(perform(action, source, options, target, output)).await
-}
-
-async fn is_less_protected(standby: &Target, source: &Target) -> bool {
-    let is_open = async |target: &Target| {
-        let server = target.servers.first()?;
-        crate::check::admits_anonymous(target, server.split_once("://").map_or(server, |(_, address)| address)).await
-    };
-    tokio::join!(is_open(standby), is_open(source)) == (Some(true), Some(false))
 }
 
 async fn perform(

@@ -66,14 +66,16 @@ pub(super) async fn check() -> Result<()> {
         "{copied:?}"
     );
     mirror(&source, &standby, &[&["switch"], &run[3..]].concat())?.json()?;
-    warns_of_an_open_standby(&standby, &standby_file).await
+    rejects_an_open_standby(&standby, &standby_file).await
 }
 
-async fn warns_of_an_open_standby(source: &Cluster, token_file: &str) -> Result<()> {
+async fn rejects_an_open_standby(source: &Cluster, token_file: &str) -> Result<()> {
     let open = Cluster::start_with(1, &[("WEFT_RAFT__SHARDS", "2")]).await?;
     let from = ["--name", "open", "--from", &source.addresses()[0], "--from-token-file", token_file];
     let output = command()?.args(["--server", &open.addresses()[0], "mirror", "switch"]).args(from).output()?;
     ensure!(String::from_utf8_lossy(&output.stderr).contains("does not enforce access control"), "{output:?}");
+    let client = Client::builder().servers(open.addresses()).timeout(TIMEOUT).connect().await?;
+    ensure!(!output.status.success() && client.topics().list().await?.is_empty(), "the open standby has copies");
     Ok(())
 }
 
