@@ -52,16 +52,21 @@ impl Target {
 
     /// Like `connect`, but limits the connection and each request to `timeout`.
     pub async fn connect_within(&self, timeout: Duration) -> Result<Client, Failure> {
-        self.connect_with(timeout, !crate::output::wants_json()).await
+        self.connect_with(self.client()?, timeout, !crate::output::wants_json()).await
     }
 
     /// Like `connect`, but writes nothing to stderr. For full-screen commands.
     pub async fn connect_silently(&self) -> Result<Client, Failure> {
-        self.connect_with(TIMEOUT, false).await
+        self.connect_with(self.client()?, TIMEOUT, false).await
     }
 
-    async fn connect_with(&self, timeout: Duration, reports_waits: bool) -> Result<Client, Failure> {
-        let client = self.client()?.timeout(timeout.min(TIMEOUT)).refused_at_once().start()?;
+    /// Like `connect`, but also to a cluster that is too old for the other commands. For the commands that prepare an upgrade.
+    pub async fn connect_to_any_release(&self) -> Result<Client, Failure> {
+        self.connect_with(self.client()?.any_release(), TIMEOUT, !crate::output::wants_json()).await
+    }
+
+    async fn connect_with(&self, builder: Builder, timeout: Duration, reports_waits: bool) -> Result<Client, Failure> {
+        let client = builder.timeout(timeout.min(TIMEOUT)).refused_at_once().start()?;
         if reports_waits {
             tokio::spawn(report_waits(client.clone()));
         }
@@ -91,6 +96,11 @@ impl Target {
     /// are not listening yet.
     pub fn lazy_client(&self, timeout: Duration) -> Result<Client, Failure> {
         Ok(self.client()?.timeout(timeout.clamp(TIMEOUT_MIN, TIMEOUT)).start()?)
+    }
+
+    /// Like `lazy_client`, but also for a cluster that is too old for the other commands.
+    pub fn lazy_client_of_any_release(&self, timeout: Duration) -> Result<Client, Failure> {
+        Ok(self.client()?.any_release().timeout(timeout.clamp(TIMEOUT_MIN, TIMEOUT)).start()?)
     }
 
     /// Returns a client for one node that presents no token and no certificate. It uses TLS if the target does.

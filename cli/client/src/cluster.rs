@@ -21,8 +21,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = match &command {
-        Command::Status { wait: Some(wait), .. } | Command::SafeToStop { wait: Some(wait), .. } => {
-            target.lazy_client(*wait)?
+        Command::Status { wait: Some(wait), .. } => target.lazy_client_of_any_release(*wait)?,
+        Command::SafeToStop { wait: Some(wait), .. } => target.lazy_client(*wait)?,
+        Command::Status { .. } | Command::Members | Command::Remove { .. } | Command::Upgrade(_) => {
+            target.connect_to_any_release().await?
         }
         _ => target.connect().await?,
     };

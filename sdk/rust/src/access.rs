@@ -4,10 +4,9 @@ mod users;
 
 use std::time::Duration;
 
-use weft_common::Feature;
 use weft_proto::v1::access_client::AccessClient;
 use weft_proto::v1::{
-    CreateTokenRequest, CreateTokenResponse, DeleteRoleRequest, ErrorCode, Grant, ListGrantsRequest, ListQuotasRequest,
+    CreateTokenRequest, CreateTokenResponse, DeleteRoleRequest, Grant, ListGrantsRequest, ListQuotasRequest,
     ListRolesRequest, ListTokensRequest, Quota, RevokeTokenRequest, Role,
 };
 
@@ -52,25 +51,8 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// - `FailedPrecondition` if the cluster would be left without an administrator.
-    /// - `FeatureLevel` if the role has methods below feature level 3, or is a trial role below feature level 6.
+    /// `FailedPrecondition` if the cluster would be left without an administrator.
     pub async fn set_role(&self, role: Role) -> Result<Role, Error> {
-        // An older node would drop these fields, and store a role that permits more.
-        let required = match &role {
-            Role { trial: true, .. } => Some((Feature::TrialRoles.level(), "trial: a trial role")),
-            Role { methods, .. } if !methods.is_empty() => {
-                Some((Feature::MethodRoles.level(), "methods: limiting a role to methods"))
-            }
-            _ => None,
-        };
-        if let Some((level, subject)) = required
-            && self.client.cluster().status().await?.feature_level < level
-        {
-            let message = format!(
-                "{subject} requires feature level {level}; upgrade all nodes, then run `weft cluster upgrade finalize`"
-            );
-            return Err(Error::refused(ErrorCode::FeatureLevel, message));
-        }
         let set = |channel, role| async move { AccessClient::new(channel).set_role(role).await };
         self.client.rpc("set a role", role, set).await
     }

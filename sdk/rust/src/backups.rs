@@ -18,8 +18,6 @@ const PARTITION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Exports and restores partitions in the client's namespace. Returned by [`Client::backups`].
 ///
-/// All methods require feature level 3.
-///
 /// # Examples
 ///
 /// ```no_run
@@ -46,7 +44,7 @@ impl Backups {
     ///
     /// # Errors
     ///
-    /// `UnknownTopic`, `UnknownPartition`, `FeatureLevel`, or `PermissionDenied` without permission to subscribe.
+    /// `UnknownTopic`, `UnknownPartition`, or `PermissionDenied` without permission to subscribe.
     pub async fn export_partition(
         &self,
         topic: &str,
@@ -79,7 +77,7 @@ impl Backups {
     ///
     /// # Errors
     ///
-    /// `TopicExists`, `FeatureLevel`, or `PermissionDenied` without permission to administer the cluster.
+    /// `TopicExists`, or `PermissionDenied` without permission to administer the cluster.
     pub async fn restore_topic(&self, topic: RestoreTopicRequest) -> Result<u32, Error> {
         let request = RestoreTopicRequest { namespace: self.client.namespace().to_owned(), ..topic };
         let call = |channel: Channel, request: RestoreTopicRequest| async move {
@@ -92,7 +90,7 @@ impl Backups {
     ///
     /// # Errors
     ///
-    /// `FailedPrecondition` if the partition holds events from another source. Also `UnknownTopic`, `FeatureLevel`, or
+    /// `FailedPrecondition` if the partition holds events from another source. Also `UnknownTopic`, or
     /// `PermissionDenied` without permission to administer the cluster.
     pub async fn restore_partition(
         &self,

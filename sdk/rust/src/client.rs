@@ -292,14 +292,17 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// `Unreachable` if no node responds within [`Builder::timeout`].
+    /// - `Unreachable` if no node responds within [`Builder::timeout`].
+    /// - `FeatureLevel` if the cluster is too old.
     pub async fn connected(&self) -> Result<(), Error> {
         let waiting = PendingGuard::new(&self.inner);
         let mut link = self.inner.link.clone();
         let refused = async {
             // Clone the error, so that the watch's lock is not held across an await.
             let refusal = |link: &Link| match link {
-                Link::Refused(error) if self.inner.refused_at_once => Some(error.clone()),
+                Link::Refused(error) if self.inner.refused_at_once || error.code() == ErrorCode::FeatureLevel => {
+                    Some(error.clone())
+                }
                 _ => None,
             };
             let refused = link.wait_for(|link| refusal(link).is_some()).await.ok().and_then(|link| refusal(&link));

@@ -67,8 +67,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - `NotFound` if the node does not exist.
-    /// - `FeatureLevel` if the connected node runs release 0.5 or earlier.
+    /// `NotFound` if the node does not exist.
     pub async fn check_stop(&self, node: &str) -> Result<CheckNodeStopResponse, Error> {
         let request = CheckNodeStopRequest { node: node.to_owned() };
         let response =
@@ -100,7 +99,6 @@ impl Cluster {
     ///
     /// - `NotFound` if the node does not exist.
     /// - `FailedPrecondition` if it is an edge node.
-    /// - `FeatureLevel` if the connected node runs release 0.5 or earlier.
     pub async fn scrubs(&self, node: Option<&str>) -> Result<Vec<NodeScrub>, Error> {
         let request = ListScrubsRequest { node: node.unwrap_or_default().to_owned() };
         let response = self.client.rpc("list scrubs", request, |channel, request| async move {
@@ -166,8 +164,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - `FailedPrecondition` if no other node can take over.
-    /// - `FeatureLevel` if a cluster upgrade has not been finalized.
+    /// `FailedPrecondition` if no other node can take over.
     pub async fn drain(&self, node: &str) -> Result<Vec<String>, Error> {
         self.send_drain(DrainNodeRequest { node: node.to_owned(), ..Default::default() }).await
     }
@@ -205,7 +202,6 @@ impl Cluster {
     ///
     /// - `NotFound` if the shard or a node does not exist.
     /// - `FailedPrecondition` if `from` has no replica, `to` cannot take one, or a zone would get too many.
-    /// - `FeatureLevel` below level 5.
     pub async fn move_replica(&self, shard: u32, from: &str, to: &str) -> Result<(), Error> {
         let request = MoveReplicaRequest { shard, from_node: from.to_owned(), to_node: to.to_owned() };
         let response = self.client.rpc("move a replica", request, |channel, request| async move {
@@ -218,8 +214,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - `InvalidArgument` if a value is out of range.
-    /// - `FeatureLevel` below level 5.
+    /// `InvalidArgument` if a value is out of range.
     pub async fn configure_placement(&self, settings: PlacementSettings) -> Result<PlacementSettings, Error> {
         let response = self.client.rpc("configure placement", settings, |channel, request| async move {
             ClusterClient::new(channel).configure_placement(request).await

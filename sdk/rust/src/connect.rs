@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::watch;
 use tonic::transport::{Endpoint, Uri};
 
 use crate::error::{Error, ErrorCode, chain, root_cause};
 use crate::tls::{self, Tls, TlsDialer};
 use crate::token::{Channel, Token};
-use crate::transport::{AddressRotation, Greeting, GreetingReader, Liveness, WatchedIo};
+use crate::transport::{AddressRotation, Liveness, WatchedIo};
 
 /// The flow-control window of one gRPC stream. With tonic's default, bulk transfers use twice the CPU.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -187,10 +186,11 @@ pub async fn channel(server: &str, tls: &Tls, token: Option<Token>, timeout: Dur
     Ok(open(&connector, &servers[0], token, timing).await?.following_token())
 }
 
-/// Returns whether waiting is unlikely to fix a connection error: the port is closed, TLS failed, or the credentials
-/// were rejected.
+/// Returns whether waiting is unlikely to fix a connection error: the port is closed, TLS failed, the credentials
+/// were rejected, or the node is too old.
 pub(crate) fn is_refusal(error: &Error) -> bool {
     is_forbidden(error)
+        || error.code() == ErrorCode::FeatureLevel
         || matches!(error, Error::Unreachable(why) if why.starts_with(REFUSED) || tls::is_tls_failure(why))
 }
 
@@ -266,23 +266,20 @@ pub(crate) async fn open(
         .tcp_nodelay(true);
     let connector = connector.clone();
     let target = address.to_owned();
-    let (greeted, greeting) = watch::channel(Greeting::Pending);
     let liveness = Arc::new(Liveness::new(timeout.keep_alive));
     let watched = liveness.clone();
     let service = tower::service_fn(move |_| {
         let liveness = watched.clone();
         let connecting = (connector.connect)(target.clone());
-        let address = target.clone();
-        let greeted = greeted.clone();
         async move {
             liveness.check()?;
             let io = WatchedIo { io: connecting.await?, liveness };
-            Ok::<_, io::Error>(TokioIo::new(GreetingReader::new(io, address, greeted)))
+            Ok::<_, io::Error>(TokioIo::new(io))
         }
     });
     let opening = endpoint.connect_with_connector(service);
     match tokio::time::timeout(timeout.connect, opening).await {
-        Ok(Ok(channel)) => Ok(Channel::new(channel, token, greeting, liveness)),
+        Ok(Ok(channel)) => Ok(Channel::new(channel, token, liveness)),
         Ok(Err(error)) => Err(Error::Unreachable(explain(address, &error).into())),
         Err(_) => Err(Error::Unreachable(format!("{address}: no connection in {:?}", timeout.connect).into())),
     }

@@ -180,8 +180,7 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// - `FeatureLevel` below feature level 6.
-    /// - `UnknownTopic` or `UnknownGroup` if either does not exist.
+    /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     ///
     /// # Examples
     ///

@@ -35,9 +35,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tonic::{Request, Response, Status};
 use weft_batch::service_and_method;
-use weft_common::Feature;
 use weft_proto::v1::handlers_client::HandlersClient;
-use weft_proto::v1::{BindHandlerRequest, ErrorCode, FinishEventRequest, ListHandlersRequest, UnbindHandlerRequest};
+use weft_proto::v1::{BindHandlerRequest, FinishEventRequest, ListHandlersRequest, UnbindHandlerRequest};
 
 pub use weft_proto::v1::event_handler_server::{EventHandler, EventHandlerServer};
 pub use weft_proto::v1::{
@@ -94,7 +93,7 @@ impl Handlers {
     ///
     /// # Errors
     ///
-    /// As for `bind`, and `FeatureLevel` if there are secrets and the cluster runs below feature level 6.
+    /// As for `bind`.
     pub async fn bind_signed(
         &self,
         topic: &str,
@@ -113,14 +112,6 @@ impl Handlers {
             Some(StartAt::Now) => weft_proto::v1::StartAt::Now,
             Some(_) => return Err(Error::invalid("a group must start at the earliest event or now")),
         };
-        // An older node would drop the field, and send events without signatures.
-        let level = Feature::SignedWebhooks.level();
-        if !secrets.is_empty() && self.client.cluster().status().await?.feature_level < level {
-            let message = format!(
-                "signing requires feature level {level}; upgrade all nodes, then run `weft cluster upgrade finalize`"
-            );
-            return Err(Error::refused(ErrorCode::FeatureLevel, message));
-        }
         let request = BindHandlerRequest {
             topic: topic.to_owned(),
             namespace: self.client.namespace().to_owned(),
@@ -203,7 +194,7 @@ pub fn handled() -> HandleResponse {
 
 /// Returns a response that acks the event, and publishes `outputs` exactly once if that ack takes effect.
 ///
-/// They are published as the identity `handler:NAMESPACE/TOPIC`. If one is rejected, the event is retried. Requires feature level 4.
+/// They are published as the identity `handler:NAMESPACE/TOPIC`. If one is rejected, the event is retried.
 pub fn publish(outputs: impl IntoIterator<Item = crate::Output>) -> HandleResponse {
     let outputs: Vec<_> = outputs.into_iter().collect();
     let verdict = if outputs.is_empty() { Verdict::Handled } else { Verdict::Publish };

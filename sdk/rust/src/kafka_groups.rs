@@ -14,8 +14,7 @@ use crate::token::Channel;
 
 /// Manages the Kafka groups in the client's namespace. Returned by [`Client::kafka_groups`].
 ///
-/// Unlike a Weft consumer group, a Kafka group can span topics and has one committed offset per partition. All methods fail with
-/// `FeatureLevel` below feature level 3.
+/// Unlike a Weft consumer group, a Kafka group can span topics and has one committed offset per partition.
 ///
 /// # Examples
 ///

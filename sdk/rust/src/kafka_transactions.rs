@@ -10,7 +10,7 @@ use crate::token::Channel;
 
 /// Manages the Kafka transactions in the client's namespace. Returned by [`Client::kafka_transactions`].
 ///
-/// An open transaction holds back the subscribers of its partitions. All methods fail with `FeatureLevel` below feature level 4.
+/// An open transaction holds back the subscribers of its partitions.
 ///
 /// # Examples
 ///

@@ -97,7 +97,7 @@ impl Client {
 
 impl KeyValue {
     /// Returns a view whose writes expire after `ttl`, rounded up to whole seconds. The key is then deleted with a tombstone, unless
-    /// it was written again. Zero means no expiry. Keys expire from feature level 4 on.
+    /// it was written again. Zero means no expiry.
     ///
     /// # Examples
     ///

@@ -74,6 +74,7 @@ mod error;
 mod failover_channel;
 mod manager;
 mod monitored_channel;
+mod release;
 mod request;
 mod serializer;
 #[cfg_attr(not(feature = "opentelemetry"), path = "telemetry_disabled.rs")]

@@ -14,8 +14,9 @@ use weft_proto::v1::{Member, MemberState, OnRedirect, WatchMembersRequest, Watch
 use crate::connect::{self, Connector, Timing};
 use crate::connection_state::StateReporter;
 use crate::error::{Error, ErrorCode, is_refused_stream};
+use crate::release::ReleaseCheck;
 use crate::token::{Channel, Token};
-use crate::transport::{Liveness, Nodes};
+use crate::transport::Nodes;
 
 /// The delay after every known node has failed.
 const ROUND_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(1));
@@ -61,7 +62,7 @@ pub(crate) enum Link {
 /// Starts the manager's task. Sending a connection's ID on the returned channel triggers a failover. The task exits
 /// when all senders are dropped.
 pub(crate) fn spawn(
-    (nodes, on_redirect): (Nodes, OnRedirect),
+    (nodes, on_redirect, release_check): (Nodes, OnRedirect, ReleaseCheck),
     (connector, token): (Connector, Option<Token>),
     timeout: Timing,
     rng: SeededRng,
@@ -75,6 +76,7 @@ pub(crate) fn spawn(
     let manager = ConnectionManager {
         nodes,
         on_redirect,
+        release_check,
         connector,
         token,
         timeout,
@@ -94,6 +96,7 @@ pub(crate) fn spawn(
 struct ConnectionManager {
     nodes: Nodes,
     on_redirect: OnRedirect,
+    release_check: ReleaseCheck,
     connector: Connector,
     token: Option<Token>,
     timeout: Timing,
@@ -109,7 +112,7 @@ struct ConnectionManager {
     rejection: Option<Error>,
 }
 
-type Watch = Option<Streaming<WatchMembersResponse>>;
+type Watch = Streaming<WatchMembersResponse>;
 
 impl ConnectionManager {
     async fn run(mut self) {
@@ -160,9 +163,9 @@ impl ConnectionManager {
     async fn connect_in_zone(&mut self, address: &str) -> Result<Option<(Channel, Watch)>, Error> {
         let (channel, mut watch) = self.connect(address).await?;
         if self.nodes.has_zone()
-            && let Ok(Ok(Some(update))) = tokio::time::timeout(self.timeout.connect, next(&mut watch)).await
+            && let Ok(Ok(Some(update))) = tokio::time::timeout(self.timeout.connect, watch.message()).await
         {
-            self.learn(&update, &channel.liveness);
+            self.learn(&update);
             self.nodes.reset_round();
             if self.nodes.should_leave(address) {
                 return Ok(None);
@@ -171,38 +174,34 @@ impl ConnectionManager {
         Ok(Some((channel, watch)))
     }
 
-    fn learn(&mut self, update: &WatchMembersResponse, liveness: &Liveness) {
+    fn learn(&mut self, update: &WatchMembersResponse) {
         if update.heartbeat {
             return;
-        }
-        if update.heartbeat_ms > 0 {
-            liveness.expect_heartbeats();
         }
         self.nodes.learn(client_addresses(&update.members));
         let live = update.members.iter().filter(|member| member.state() == MemberState::Alive);
         self.nodes.learn_zones(live.map(|member| (&member.zone, &member.client_address)), &mut self.rng);
     }
 
-    /// Connects and waits for the response to one request, because a hung process still accepts connections.
+    /// Connects, opens the member stream and checks the release. A hung process still accepts connections, so it waits for responses.
     async fn connect(&mut self, address: &str) -> Result<(Channel, Watch), Error> {
         let token = self.token.as_ref().map(|token| token.refreshed(Duration::ZERO));
         let channel = connect::open(&self.connector, address, token, self.timeout).await?;
         let mut cluster = ClusterClient::new(channel.clone());
         let request = WatchMembersRequest { heartbeat_ms: self.heartbeat_ms(), on_redirect: self.on_redirect.into() };
-        let watching = async {
-            match cluster.watch_members(request).await {
+        let greeting = async {
+            let watch = match cluster.watch_members(request).await {
                 // With a window below the default, nginx refuses streams that precede the acknowledgement of its settings.
                 Err(status) if is_refused_stream(&status) => cluster.watch_members(request).await,
                 outcome => outcome,
-            }
+            }?;
+            Ok::<_, tonic::Status>((watch.into_inner(), self.release_check.rejection(&mut cluster, address).await?))
         };
-        match tokio::time::timeout(self.timeout.connect, watching).await {
-            Ok(Ok(watch)) => Ok((channel, Some(watch.into_inner()))),
-            // A server without membership can still serve other requests.
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok((channel, None)),
-            // A transport error, not a node's response. The node's rejection or the root cause is more informative.
+        match tokio::time::timeout(self.timeout.connect, greeting).await {
+            Ok(Ok((watch, None))) => Ok((channel, watch)),
+            Ok(Ok((_, Some(rejection)))) => Err(rejection),
+            // A transport error, not a node's response. The root cause is more informative.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
-                tokio::time::timeout(self.timeout.connect, channel.greeted()).await.unwrap_or(Ok(()))?;
                 Err(Error::Unreachable(connect::explain(address, &status).into()))
             }
             Ok(Err(status)) => {
@@ -239,6 +238,8 @@ impl ConnectionManager {
             tokio::time::interval(Duration::from_millis((self.heartbeat_ms() / TICKS_PER_HEARTBEAT).into()));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut silent_ticks = 0;
+        // A node that is not ready sends neither members nor heartbeats. HTTP/2 pings detect its silence.
+        let mut has_heartbeats = false;
         loop {
             tokio::select! {
                 biased;
@@ -247,9 +248,10 @@ impl ConnectionManager {
                     Some(_) => {}
                     None => return Error::Closed,
                 },
-                members = next(&mut watch) => match members {
+                members = watch.message() => match members {
                     Ok(Some(update)) => {
-                        self.learn(&update, &liveness);
+                        has_heartbeats = true;
+                        self.learn(&update);
                         if self.nodes.should_leave(&address) {
                             liveness.retire();
                             return Error::Lost(format!("{address}: the client is returning to its zone").into());
@@ -258,7 +260,7 @@ impl ConnectionManager {
                     Ok(None) => return Error::Lost(format!("{address}: the node is closing the connection").into()),
                     Err(status) => return Error::Lost(format!("{address}: {}", Error::from(status).cause()).into()),
                 },
-                _ = ticks.tick(), if liveness.has_heartbeats() => {
+                _ = ticks.tick(), if has_heartbeats => {
                     silent_ticks = if liveness.take_activity() { 0 } else { silent_ticks + 1 };
                     if silent_ticks >= SILENT_TICKS_MAX {
                         liveness.abort();
@@ -267,14 +269,6 @@ impl ConnectionManager {
                 }
             }
         }
-    }
-}
-
-/// Waits for the next membership update, or forever if the node does not provide them.
-async fn next(watch: &mut Watch) -> Result<Option<WatchMembersResponse>, tonic::Status> {
-    match watch {
-        Some(watch) => watch.message().await,
-        None => std::future::pending().await,
     }
 }
 

@@ -24,8 +24,8 @@ impl Service<Request<Body>> for MonitoredChannel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let liveness = self.0.liveness.clone();
+        let keep_alive = self.0.liveness.keep_alive;
         let responding = self.0.call(request);
-        Box::pin(async move { Ok(responding.await?.map(|body| MonitoredBody::new(body, liveness))) })
+        Box::pin(async move { Ok(responding.await?.map(|body| MonitoredBody::new(body, keep_alive))) })
     }
 }

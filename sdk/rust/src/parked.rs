@@ -100,7 +100,7 @@ impl Parked {
     ///
     /// If the topic no longer holds an original, the group receives the copy from the dead-letter topic, under an offset of
     /// 2^52 or more. Returns the events that stay on the list because that is impossible: the copy is larger than 3 MiB or
-    /// was deleted, or the cluster runs below feature level 3.
+    /// was deleted.
     ///
     /// # Errors
     ///

@@ -121,13 +121,9 @@ impl Services {
     /// again to finish it.
     pub async fn delete(&self, service: &str) -> Result<(), Error> {
         let ServiceDescription { service: known, instances, .. } = self.describe(service).await?;
-        let has_oneway_methods = known.as_ref().is_some_and(|known| !known.oneway_methods.is_empty());
-        let has_policies = known.as_ref().is_some_and(|known| !known.policies.is_empty());
         let name = known.map_or_else(|| service.to_owned(), |known| known.name);
         let gone = |error: &Error| matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownService);
-        // A service without settings disappears with its last instance, so reset all settings. One-way methods and
-        // policies are reset only if the service has any, because older clusters (below feature level 3) may reject
-        // those fields.
+        // A service without settings disappears with its last instance, so reset all settings.
         let reset = ConfigureServiceRequest {
             service: name,
             namespace: self.client.namespace().to_owned(),
@@ -136,8 +132,8 @@ impl Services {
             set_call_keys: true,
             set_descriptors: true,
             timeout_ms: Some(0),
-            set_oneway_methods: has_oneway_methods,
-            set_policies: has_policies,
+            set_oneway_methods: true,
+            set_policies: true,
             ..Default::default()
         };
         self.send_settings(reset).await?;
@@ -204,7 +200,6 @@ impl Services {
     ///
     /// - `UnknownService` if the service does not exist.
     /// - `InvalidArgument` if an entry is not a method of the service.
-    /// - `FeatureLevel` if the cluster runs below feature level 3.
     ///
     /// # Examples
     ///

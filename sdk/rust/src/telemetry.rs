@@ -102,11 +102,9 @@ impl Injector for HeaderInjector<'_> {
         if value.is_empty() || self.event.headers.contains_key(name) || self.has_own_trace && name == "tracestate" {
             return;
         }
-        // A trace must not make the event need a higher feature level.
-        let was_large = weft_batch::has_large_fields(self.event);
         self.event.headers.insert(name.to_owned(), value);
         let fits = weft_batch::check_event(self.event).is_ok_and(|bytes| bytes <= self.bytes_max);
-        if !fits || !was_large && weft_batch::has_large_fields(self.event) {
+        if !fits {
             self.event.headers.remove(name);
         }
     }

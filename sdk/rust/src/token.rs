@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
@@ -13,7 +12,7 @@ use tonic::transport;
 use tower::{Service, ServiceExt};
 
 use crate::error::{Error, ErrorCode, Retry};
-use crate::transport::{Greeting, Liveness};
+use crate::transport::Liveness;
 
 /// The header that carries the token. `authorization` is left to the services that are called through Weft.
 const HEADER: &str = "weft-token";
@@ -116,18 +115,12 @@ pub struct Channel {
     token: Option<Token>,
     /// Whether each request uses the current content of the token file. A client instead refreshes it for each attempt.
     follows_token: bool,
-    greeting: watch::Receiver<Greeting>,
     pub(crate) liveness: Arc<Liveness>,
 }
 
 impl Channel {
-    pub(crate) fn new(
-        inner: transport::Channel,
-        token: Option<Token>,
-        greeting: watch::Receiver<Greeting>,
-        liveness: Arc<Liveness>,
-    ) -> Channel {
-        Channel { inner, token, follows_token: false, greeting, liveness }
+    pub(crate) fn new(inner: transport::Channel, token: Option<Token>, liveness: Arc<Liveness>) -> Channel {
+        Channel { inner, token, follows_token: false, liveness }
     }
 
     pub(crate) fn following_token(self) -> Channel {
@@ -164,7 +157,6 @@ impl Channel {
     ///
     /// `Unreachable` with the node's reason if it rejected the connection, for example at its connection limit.
     pub async fn accepted(&self) -> Result<(), Error> {
-        self.greeted().await?;
         // The body is one empty gRPC message.
         let request = Request::post(HEALTH_CHECK).header("content-type", "application/grpc").header("te", "trailers");
         let request = request.body(Body::new("\0".repeat(5))).expect("the request is valid");
@@ -172,15 +164,6 @@ impl Channel {
         let Ok(response) = self.inner.clone().oneshot(request).await else { return Ok(()) };
         match tonic::Status::from_header_map(response.headers()).map(Error::from) {
             Some(Error::Refused { code: ErrorCode::NotReady, message, .. }) => Err(Error::Unreachable(message)),
-            _ => Ok(()),
-        }
-    }
-
-    /// Waits for the node's first frames. Fails if they reject the connection, as nodes before 0.6 do.
-    pub(crate) async fn greeted(&self) -> Result<(), Error> {
-        let mut greeting = self.greeting.clone();
-        match greeting.wait_for(|greeting| *greeting != Greeting::Pending).await.as_deref() {
-            Ok(Greeting::Rejection(reason)) => Err(Error::Unreachable(reason.clone().into())),
             _ => Ok(()),
         }
     }

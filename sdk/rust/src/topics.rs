@@ -6,11 +6,11 @@ use std::time::Duration;
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{
     AcceptLossRequest, ConfigureTopicRequest, CreateTopicRequest, DeleteTopicRequest, DescribeTopicRequest,
-    ListTopicsRequest, Partitioner, Retention, Topic, TopicDescription, TruncateTopicRequest, TruncatedPartition,
+    ListTopicsRequest, Retention, Topic, TopicDescription, TruncateTopicRequest, TruncatedPartition,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
-use crate::error::{Error, ErrorCode};
+use crate::error::Error;
 use crate::subscriber::StartAt;
 
 /// Manages the topics in the client's namespace. Created by [`Client::topics`].
@@ -104,7 +104,7 @@ impl Topics {
     ///
     /// # Errors
     ///
-    /// `FeatureLevel` if the cluster does not support the partitioner. See also [`Topics::create`].
+    /// See [`Topics::create`].
     ///
     /// # Examples
     ///
@@ -118,19 +118,9 @@ impl Topics {
     /// # }
     /// ```
     pub async fn create_from(&self, request: CreateTopicRequest) -> Result<Topic, Error> {
-        let partitioner = request.partitioner();
         let request = CreateTopicRequest { namespace: self.client.namespace().to_owned(), ..request };
         let create = |channel, request| async move { TopicsClient::new(channel).create_topic(request).await };
-        let topic: Topic = self.client.rpc_once("create a topic", request, create).await?;
-        if partitioner == Partitioner::Murmur2 && topic.partitioner() != partitioner {
-            let message = format!(
-                "the node is too old for the murmur2 partitioner, and created topic {} with the default one; delete the \
-                 topic, and upgrade the cluster",
-                topic.name
-            );
-            return Err(Error::refused(ErrorCode::FeatureLevel, message));
-        }
-        Ok(topic)
+        self.client.rpc_once("create a topic", request, create).await
     }
 
     /// Sets a topic's deduplication window. Zero, the default, disables deduplication.
@@ -250,7 +240,7 @@ impl Topics {
     }
 
     /// Accepts the loss of events that are damaged on every replica, so that readers skip them. The cluster's status names such
-    /// offsets. Given the tickets of lost delayed events, it cancels those. Requires feature level 5.
+    /// offsets. Given the tickets of lost delayed events, it cancels those.
     ///
     /// # Errors
     ///
@@ -270,15 +260,9 @@ impl Topics {
     /// - `UnknownTopic` if the topic does not exist.
     /// - `InvalidArgument` if a setting is invalid.
     pub async fn change(&self, change: ConfigureTopicRequest) -> Result<Topic, Error> {
-        let partitions = change.partitions;
         let request = ConfigureTopicRequest { namespace: self.client.namespace().to_owned(), ..change };
         let configure = |channel, request| async move { TopicsClient::new(channel).configure_topic(request).await };
-        let topic: Topic = self.client.rpc("configure a topic", request, configure).await?;
-        if partitions.is_some_and(|count| count > topic.partitions) {
-            let message = format!("the node is too old to add partitions to topic {}; upgrade the cluster", topic.name);
-            return Err(Error::refused(ErrorCode::FeatureLevel, message));
-        }
-        Ok(topic)
+        self.client.rpc("configure a topic", request, configure).await
     }
 
     /// Returns a topic with its partitions, groups and observers.

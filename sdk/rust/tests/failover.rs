@@ -173,7 +173,7 @@ async fn observer_resumes_at_its_position() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn observer_of_a_whole_topic_resumes_on_a_node_of_release_1() {
+async fn observer_of_a_whole_topic_resumes_at_its_positions() {
     resume_and_check(false).await;
 }
 

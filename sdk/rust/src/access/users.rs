@@ -13,8 +13,7 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// - `NotFound` if a new user has no password.
-    /// - `FeatureLevel` below feature level 5.
+    /// `NotFound` if a new user has no password.
     pub async fn set_user(
         &self,
         name: &str,
@@ -68,8 +67,7 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// - `InvalidArgument` for more than 1,000 users or 10,000 deletions.
-    /// - `FeatureLevel` below feature level 5.
+    /// `InvalidArgument` for more than 1,000 users or 10,000 deletions.
     pub async fn restore_users(&self, saved: SavedUsers) -> Result<(), Error> {
         let restore = |channel, request| async move { AccessClient::new(channel).restore_users(request).await };
         self.client.rpc("restore users", saved, restore).await.map(drop)

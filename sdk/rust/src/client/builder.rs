@@ -15,6 +15,7 @@ use crate::connection_state::{ConnectionState, StateCallback, StateReporter};
 use crate::error::Error;
 use crate::manager;
 use crate::producer::ProducerPool;
+use crate::release::ReleaseCheck;
 use crate::telemetry::Metrics;
 use crate::tls::Tls;
 use crate::token::Token;
@@ -38,6 +39,7 @@ pub struct Builder {
     timeout: Duration,
     keep_alive: Duration,
     refused_at_once: bool,
+    release_check: ReleaseCheck,
     compression: Compression,
     on_state_change: Option<StateCallback>,
 }
@@ -60,6 +62,7 @@ impl Builder {
             timeout: Duration::from_secs(10),
             keep_alive: Duration::from_secs(2),
             refused_at_once: false,
+            release_check: ReleaseCheck::Enforced,
             compression: Compression::None,
             on_state_change: None,
         }
@@ -160,12 +163,6 @@ impl Builder {
         self
     }
 
-    /// The former name of [`Builder::timeout`].
-    #[deprecated(note = "use `timeout`")]
-    pub fn patience(self, patience: Duration) -> Self {
-        self.timeout(patience)
-    }
-
     /// Sets the interval between HTTP/2 pings, which is also the timeout of each ping. Defaults to 2 seconds.
     ///
     /// If a ping times out, or the node's heartbeats stop for 1.25 intervals, the client drops the connection and
@@ -182,6 +179,15 @@ impl Builder {
     /// instead of waiting for new ones.
     pub fn refused_at_once(mut self) -> Self {
         self.refused_at_once = true;
+        self
+    }
+
+    /// Also connects to nodes before release 0.6.0, and to clusters below feature level 6. For tools that upgrade them.
+    ///
+    /// Use such a client only to read the cluster's state, remove nodes and finalize an upgrade. Old nodes ignore the settings
+    /// that they do not know, and report success.
+    pub fn any_release(mut self) -> Self {
+        self.release_check = ReleaseCheck::Skipped;
         self
     }
 
@@ -202,6 +208,7 @@ impl Builder {
     ///
     /// - `Invalid` if there is no server, an address is malformed, or a TLS file is unusable.
     /// - `Unreachable` if no node responds before the timeout.
+    /// - `FeatureLevel` if the nodes run a release before 0.6.0, or the cluster runs below feature level 6.
     pub async fn connect(self) -> Result<Client, Error> {
         let client = self.start()?;
         client.connected().await?;
@@ -230,7 +237,7 @@ impl Builder {
         let reporter = StateReporter::new(self.on_state_change, metrics.clone());
         let state = reporter.subscribe();
         let rng = SeededRng::new(seed.wrapping_add(1));
-        let nodes = (nodes.in_zone(self.zone), self.on_redirect);
+        let nodes = (nodes.in_zone(self.zone), self.on_redirect, self.release_check);
         let (link, failed) = manager::spawn(nodes, (connector, self.token), timeout, rng, reporter);
         let inner = Inner {
             namespace: self.namespace,

@@ -44,7 +44,7 @@ pub struct Lock {
 }
 
 impl KeyValue {
-    /// Prepares a lock on a key. Its time to live is that of [`KeyValue::with_ttl`], or 10 seconds. Requires feature level 4.
+    /// Prepares a lock on a key. Its time to live is that of [`KeyValue::with_ttl`], or 10 seconds.
     ///
     /// # Examples
     ///
@@ -78,7 +78,7 @@ impl LockBuilder {
     ///
     /// # Errors
     ///
-    /// `FeatureLevel`, `FailedPrecondition` if the topic is not compacted, or another error that a retry cannot fix.
+    /// `FailedPrecondition` if the topic is not compacted, or another error that a retry cannot fix.
     pub async fn acquire(self) -> Result<Lock, Error> {
         let claim = Claim::new(self);
         loop {
@@ -185,10 +185,6 @@ impl Claim {
     async fn attempt(&self) -> Result<Option<Lease>, Error> {
         loop {
             let found = self.store.lookup(self.value.key.clone()).await?;
-            if !found.expires_keys {
-                let message = "locks need feature level 4: upgrade all nodes, then run `weft cluster upgrade finalize`";
-                return Err(Error::refused(ErrorCode::FeatureLevel, message));
-            }
             let expected = match found.latest {
                 None => Expected::Absent(true),
                 Some(stored) if self.is_own(&stored) => Expected::Offset(stored.offset),

@@ -144,9 +144,8 @@ impl ProducerBuilder {
 
     /// Sets the compression of batches on the network, on disk and to observers. Defaults to the client's.
     ///
-    /// A batch is compressed only if that makes it smaller, and large batches of similar events gain most. Nothing is
-    /// compressed while the cluster may contain nodes that cannot read it. Size limits apply to the uncompressed
-    /// events.
+    /// A batch is compressed only if that makes it smaller, and large batches of similar events gain most. Size limits
+    /// apply to the uncompressed events.
     pub fn compression(mut self, compression: Compression) -> Self {
         self.settings.compression = compression;
         self
@@ -168,12 +167,6 @@ impl ProducerBuilder {
         self
     }
 
-    /// The former name of [`ProducerBuilder::timeout`].
-    #[deprecated(note = "use `timeout`")]
-    pub fn patience(self, patience: Duration) -> Self {
-        self.timeout(patience)
-    }
-
     /// Looks up the topic, obtains a producer ID and starts the producer.
     ///
     /// # Errors
@@ -192,31 +185,29 @@ impl ProducerBuilder {
         if topic.partitions == 0 {
             return Err(Error::unknown("the node sent a topic without partitions"));
         }
-        let (mut identity, compressions) = open_identity(&self.client, &self.settings.name).await?;
+        let mut identity = open_identity(&self.client, &self.settings.name).await?;
         if self.settings.first_session {
             identity.epoch = FIRST_SESSION;
         }
         // Time spent waiting for groups must not count against the retry timeout.
         let timeout = self.settings.timeout + self.settings.handled_timeout;
-        let compression = Some(self.settings.compression).filter(|wanted| compressions.contains(&(*wanted).into()));
-        let settings = Settings { timeout, compression: compression.unwrap_or_default(), ..self.settings };
-        let membership =
-            SessionSpec { topic: topic.clone(), settings, identity, compressions }.join_or_start(&self.client);
+        let settings = Settings { timeout, ..self.settings };
+        let membership = SessionSpec { topic: topic.clone(), settings, identity }.join_or_start(&self.client);
         Ok(Producer {
             inner: Arc::new(ProducerInner { client: self.client, topic, membership, copier: OnceCell::new() }),
         })
     }
 }
 
-/// Obtains a producer ID and epoch, and the compressions that the cluster supports.
-async fn open_identity(client: &Client, name: &str) -> Result<(Identity, Vec<i32>), Error> {
+/// Obtains a producer ID and epoch.
+async fn open_identity(client: &Client, name: &str) -> Result<Identity, Error> {
     let request = OpenProducerRequest { name: name.to_owned() };
     let opened = client
         .rpc("open a producer", request, |channel, request| async move {
             EventsClient::new(channel).open_producer(request).await
         })
         .await?;
-    Ok((Identity { id: opened.producer_id, epoch: opened.producer_epoch }, opened.compressions))
+    Ok(Identity { id: opened.producer_id, epoch: opened.producer_epoch })
 }
 
 /// Publishes events to one topic. Created by [`Client::producer`]. Cheap to clone; clones share batches and ordering.
@@ -324,8 +315,8 @@ impl Producer {
 
     /// Appends a stored batch from another log to `partition`, without inspecting its events.
     ///
-    /// The events get the partition's next offsets, in order. The batch stays compressed if the cluster supports its
-    /// compression. Do not mix this method with `send` or `push`.
+    /// The events get the partition's next offsets, in order. The batch stays compressed. Do not mix this method
+    /// with `send` or `push`.
     ///
     /// `first_sequence` is the sequence number of the batch's first event. A partition's sequence numbers are
     /// consecutive from 0. Events that are already stored, including by an earlier producer with the same name (see
@@ -343,13 +334,9 @@ impl Producer {
             self.inner.copier.get_or_try_init(|| self.start_own_session()).await?;
         }
         let membership = self.membership();
-        let batch = match membership.session.compressions.contains(&batch.header().compression.into()) {
-            true => batch.clone(),
-            false => batch.plain().map_err(|error| Error::invalid(error.to_string()))?,
-        };
         let account = membership.account;
         let copy = |state: &mut ProducerState| {
-            state.has_capacity(account).then(|| state.copy(account, partition, first_sequence, &batch))
+            state.has_capacity(account).then(|| state.copy(account, partition, first_sequence, batch))
         };
         membership.wait_for(copy).await?;
         membership.session.work.notify_one();
@@ -359,9 +346,9 @@ impl Producer {
     async fn start_own_session(&self) -> Result<Membership, Error> {
         let ProducerInner { client, topic, membership, .. } = &*self.inner;
         membership.session.lock().check_open(membership.account)?;
-        let (identity, compressions) = open_identity(client, "").await?;
+        let identity = open_identity(client, "").await?;
         let settings = membership.session.settings.clone();
-        let own = SessionSpec { topic: topic.clone(), settings, identity, compressions }.start(client);
+        let own = SessionSpec { topic: topic.clone(), settings, identity }.start(client);
         membership.close();
         Ok(own)
     }

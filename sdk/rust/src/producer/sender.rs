@@ -122,7 +122,7 @@ impl Sender {
         let first = requests.try_send(PublishStreamRequest { frame: Some(Frame::Open(open)) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
         let keep_alive = PublishStreamRequest { frame: Some(Frame::Batches(PublishBatches::default())) };
-        let frames = with_keep_alives(connection.channel.liveness.clone(), frames, keep_alive);
+        let frames = with_keep_alives(frames, keep_alive);
         let channel = MonitoredChannel(connection.channel.clone());
         let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = events.publish_stream(frames);

@@ -29,8 +29,6 @@ pub(crate) struct Session {
     pub(super) settings: Settings,
     /// The ID that the session was opened with.
     pub(super) id: u64,
-    /// The compressions that the cluster supports.
-    pub(super) compressions: Vec<i32>,
     /// The settings that govern packing have changed since `topic` was read.
     pub(super) is_outdated: AtomicBool,
 }
@@ -46,7 +44,6 @@ pub(super) struct SessionSpec {
     pub(super) topic: Topic,
     pub(super) settings: Settings,
     pub(super) identity: Identity,
-    pub(super) compressions: Vec<i32>,
 }
 
 /// The sessions that further producers of a client may join, by topic ID.
@@ -112,7 +109,7 @@ impl SessionSpec {
     }
 
     fn create(self, client: &Client) -> Membership {
-        let SessionSpec { topic, settings, identity, compressions } = self;
+        let SessionSpec { topic, settings, identity } = self;
         let rng = SeededRng::new(client.roll());
         let state = ProducerState::new(&topic, identity, client.roll(), rng, settings.clone());
         let session = Session {
@@ -124,7 +121,6 @@ impl SessionSpec {
             topic,
             settings,
             id: identity.id,
-            compressions,
             is_outdated: AtomicBool::new(false),
         };
         Membership { session: Arc::new(session), account: AccountId::default() }

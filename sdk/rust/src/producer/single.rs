@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use weft_batch::hashing::partition_with;
-use weft_common::Feature;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_stream_request::Frame;
 use weft_proto::v1::{
@@ -69,18 +68,9 @@ impl Client {
                 outcome => return outcome,
             }
         }
-        let level = self.cluster().version().await?.feature_level;
-        if level < Feature::KeyValue.level() {
-            let message = format!(
-                "conditional publishes and key-value writes need feature level {}, and the cluster runs at \
-                 {level}: upgrade all nodes, then run `weft cluster upgrade finalize`",
-                Feature::KeyValue.level()
-            );
-            return Err(Error::refused(ErrorCode::FeatureLevel, message));
-        }
         let topic = self.topics().describe(topic).await?.topic.filter(|topic| topic.partitions > 0);
         let topic = topic.ok_or_else(|| Error::unknown("the node sent a description without a topic"))?;
-        let (identity, _) = open_identity(self, "").await?;
+        let identity = open_identity(self, "").await?;
         self.publish_in(WriteSession { topic, identity, next_sequences: BTreeMap::new() }, batch, ack).await
     }
 

@@ -1,7 +1,6 @@
 //! Call policies of services: retries, limits and traffic management.
 
-use weft_common::Feature;
-use weft_proto::v1::{ConfigureServiceRequest, ErrorCode, Policy, Service, SplitTarget, Subset};
+use weft_proto::v1::{ConfigureServiceRequest, Policy, Service, SplitTarget, Subset};
 
 use super::Services;
 use crate::error::Error;
@@ -72,32 +71,9 @@ impl Services {
     /// - `UnknownService` if the service does not exist and `request.create` is not set.
     /// - `InvalidArgument` if a setting is invalid. The message names the field and the remedy.
     /// - `FailedPrecondition` if a subset has no instances and `request.allow_empty_subsets` is not set.
-    /// - `FeatureLevel` if a setting requires a higher feature level than the cluster has.
     pub async fn update(&self, mut request: ConfigureServiceRequest) -> Result<Service, Error> {
         if request.namespace.is_empty() {
             request.namespace = self.client.namespace().to_owned();
-        }
-        // An older node would ignore these fields and report success.
-        let is_new = request.set_policies
-            || !request.policy_fields.is_empty()
-            || request.create
-            || !request.grpc_services.is_empty();
-        let is_durable = request.policies.iter().chain(&request.policy).any(|policy| policy.durable.is_some());
-        let mut sections = request.policies.iter().chain(&request.policy).filter_map(|policy| policy.durable.as_ref());
-        let has_rules = sections
-            .any(|it| !it.caller_cookie.is_empty() || !it.caller_claim.is_empty() || !it.not_run_statuses.is_empty());
-        let (level, settings) = match is_durable {
-            true if has_rules => {
-                (Feature::DurableCallRules.level(), "caller cookies, caller claims and not-run statuses")
-            }
-            true => (Feature::DurableCalls.level(), "idempotency keys and queued calls"),
-            false => (Feature::CallPolicies.level(), "service policies and `create`"),
-        };
-        if is_new && self.client.cluster().status().await?.feature_level < level {
-            let message = format!(
-                "{settings} require feature level {level}: upgrade all nodes, then run `weft cluster upgrade finalize`"
-            );
-            return Err(Error::refused(ErrorCode::FeatureLevel, message));
         }
         self.send_settings(request).await
     }

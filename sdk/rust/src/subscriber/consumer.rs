@@ -551,7 +551,6 @@ impl Handle {
     ///
     /// If the event is redelivered instead, none of the outputs is published. If the node rejects one of them, the event is nacked
     /// with that reason. In a handler of [`ConsumerBuilder::run`](crate::ConsumerBuilder::run), this replaces the automatic ack.
-    /// Requires feature level 4.
     ///
     /// # Errors
     ///

@@ -107,7 +107,7 @@ impl ConsumerStream {
         let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
         let first = requests.try_send(SubscribeRequest { frame: Some(Request::Open(self.open.clone())) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
-        let frames = with_keep_alives(connection.channel.liveness.clone(), frames, keep_alive());
+        let frames = with_keep_alives(frames, keep_alive());
         let channel = MonitoredChannel(connection.channel.clone());
         let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = async {
@@ -206,10 +206,6 @@ impl ConsumerStream {
             Some(Frame::Epoch(frame)) => state.epoch(&frame),
             Some(Frame::Ack(answer)) => return Ok(state.handle_ack_answer(answer)),
             Some(Frame::Opened(opened)) => {
-                state.accepts_outputs = opened.accepts_outputs;
-                if !opened.accepts_window {
-                    state.use_credit();
-                }
                 let settings = opened.group.and_then(|group| group.settings).unwrap_or_default();
                 let settings = GroupSettings { ack_deadline_ms: Some(opened.ack_deadline_ms), ..settings };
                 self.apply_settings(&mut state, &settings, opened.warnings);

@@ -62,7 +62,6 @@ impl FakeDelivery {
     pub fn new(topic: &str, event: Event) -> (Delivery, FakeDelivery) {
         let now = Instant::now();
         let mut state = ConsumerState::new(1, Duration::ZERO);
-        state.accepts_outputs = true;
         state.deliver(
             vec![v1::Delivery { attempt: 1, event: event.encode_to_vec().into(), ..v1::Delivery::default() }],
             now,

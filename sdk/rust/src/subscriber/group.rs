@@ -13,7 +13,7 @@ use super::acks::PlainAcks;
 use super::leases::{LeaseId, Leases, Phase};
 use super::outputs::{OutputAck, OutputAcks};
 use super::prefetch::Prefetch;
-use crate::error::{Error, ErrorCode};
+use crate::error::Error;
 
 /// The default prefetch limit, in events.
 pub(super) const CREDIT: u64 = 256;
@@ -23,8 +23,6 @@ pub(super) const WINDOW_MAX: u64 = 10_000;
 pub(super) const RANGES_MAX: usize = 4_096;
 /// How long a delivery waits for the application before it is released to the group.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// The same on a node without a window, which sends released deliveries again at once.
-const WAIT_MAX_WITH_CREDIT: Duration = Duration::from_secs(10);
 
 /// Identifies an event within one epoch and dispatch of its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,14 +67,6 @@ struct WaitingDelivery {
     delivery: Delivery,
 }
 
-/// How the current stream limits deliveries.
-enum FlowControl {
-    /// The window that the node knows.
-    Window(usize),
-    /// The credit to return to a node that has no window.
-    Credit(u64),
-}
-
 pub(super) struct ConsumerState {
     queue: VecDeque<WaitingDelivery>,
     pub(super) leases: Leases,
@@ -88,11 +78,10 @@ pub(super) struct ConsumerState {
     outputs: OutputAcks,
     nacks: BTreeMap<NackKind, Vec<DeliveryId>>,
     extends: Vec<DeliveryId>,
-    /// Whether the current stream's node understands acks with outputs.
-    pub(super) accepts_outputs: bool,
     next_request: u64,
     pub(super) prefetch: Prefetch,
-    flow: FlowControl,
+    /// The window that the node knows.
+    known_window: usize,
     /// While the application fills a batch, no delivery is released for having waited before this time.
     pub(super) filling_until: Option<Instant>,
     /// Whether a delivery was released because the application was busy, and none has been taken since.
@@ -112,6 +101,7 @@ pub(super) struct ConsumerState {
 impl ConsumerState {
     /// Creates the state of a consumer that holds at most `limit` deliveries, and extends each for `extension_max`.
     pub(super) fn new(limit: u64, extension_max: Duration) -> ConsumerState {
+        let prefetch = Prefetch::new(limit.min(WINDOW_MAX) as usize);
         ConsumerState {
             queue: VecDeque::new(),
             leases: Leases::new(extension_max),
@@ -121,10 +111,9 @@ impl ConsumerState {
             outputs: OutputAcks::default(),
             nacks: BTreeMap::new(),
             extends: Vec::new(),
-            accepts_outputs: false,
             next_request: 1,
-            prefetch: Prefetch::new(limit.min(WINDOW_MAX) as usize),
-            flow: FlowControl::Credit(0),
+            known_window: prefetch.window(0),
+            prefetch,
             filling_until: None,
             is_passed_over: false,
             is_paused: false,
@@ -156,20 +145,8 @@ impl ConsumerState {
         let claims = open.claims.get_or_insert_default();
         claims.stream += 1;
         claims.ranges = ranges(claimed.into_iter());
-        let window = self.window();
-        open.window = Some(window as u32);
-        self.flow = FlowControl::Window(window);
-    }
-
-    /// Records that the stream's node has ignored the window, and takes credit instead.
-    pub(super) fn use_credit(&mut self) {
-        self.flow = FlowControl::Credit(0);
-    }
-
-    fn return_credit(&mut self, deliveries: usize) {
-        if let FlowControl::Credit(due) = &mut self.flow {
-            *due += deliveries as u64;
-        }
+        self.known_window = self.window();
+        open.window = Some(self.known_window as u32);
     }
 
     /// Makes all deliveries stale, because the node has stopped waiting for their claims.
@@ -184,7 +161,6 @@ impl ConsumerState {
             let Delivery { partition, epoch, dispatch, .. } = delivery;
             let newest = self.generations.get(&partition).copied().unwrap_or_default();
             if epoch < newest.0 {
-                self.return_credit(1);
                 continue;
             }
             if (epoch, dispatch) > newest || self.undecided.contains(&partition) {
@@ -192,7 +168,6 @@ impl ConsumerState {
             }
             let (lease, has_replaced) = self.leases.insert(DeliveryId::of(&delivery), now);
             if has_replaced {
-                self.return_credit(1);
                 self.queue.retain(|waiting| self.leases.holds(waiting.lease));
             }
             self.queue.push_back(WaitingDelivery { lease, arrived: now, delivery });
@@ -206,18 +181,14 @@ impl ConsumerState {
             return;
         }
         *newest = (frame.epoch, frame.dispatch);
-        let is_first = self.undecided.remove(&frame.partition);
+        self.undecided.remove(&frame.partition);
 
         let is_stale =
             |id: DeliveryId| id.partition == frame.partition && !frame.kept.iter().any(|kept| holds(Some(kept), id));
-        let stale = self.leases.remove_if(|id, _| is_stale(id)).len();
+        self.leases.remove_if(|id, _| is_stale(id));
         self.queue.retain(|waiting| self.leases.holds(waiting.lease));
         self.nacks.values_mut().for_each(|ids| ids.retain(|id| !is_stale(*id)));
         self.nacks.retain(|_, ids| !ids.is_empty());
-        // The deliveries of an earlier stream have used none of this one's credit.
-        if !is_first {
-            self.return_credit(stale);
-        }
 
         // Keeping a delivery restarts its ack deadline, which would delay the redelivery of one that nobody processes.
         self.nack_abandoned(|id| id.partition == frame.partition, Duration::from_millis(1));
@@ -228,7 +199,6 @@ impl ConsumerState {
         for id in self.leases.remove_if(|id, phase| phase == Phase::Abandoned && is_selected(id)) {
             let reason = "its consumer gave it up without an ack or a nack".into();
             self.nack(id, NackKind::Redeliver { delay_ms, reason });
-            self.return_credit(1);
         }
     }
 
@@ -251,14 +221,12 @@ impl ConsumerState {
 
         let Some(due) = self.leases.take_due(now) else { return false };
         self.extends.extend(due.extended);
-        self.return_credit(due.removed);
         due.has_expired
     }
 
     fn release_at(&self) -> Option<Instant> {
-        let wait_max = if matches!(self.flow, FlowControl::Window(_)) { WAIT_MAX } else { WAIT_MAX_WITH_CREDIT };
         let arrived = self.queue.front()?.arrived;
-        Some(self.filling_until.map_or(arrived, |until| until.max(arrived)) + wait_max)
+        Some(self.filling_until.map_or(arrived, |until| until.max(arrived)) + WAIT_MAX)
     }
 
     /// Returns when to call `tick` next.
@@ -292,7 +260,7 @@ impl ConsumerState {
 
     /// Whether the application is blocked until the consumer sends a larger window or nacks.
     pub(super) fn is_starved(&self) -> bool {
-        self.waits_at_limit() || matches!(self.flow, FlowControl::Window(known) if known < self.window())
+        self.waits_at_limit() || self.known_window < self.window()
     }
 
     fn waits_at_limit(&self) -> bool {
@@ -301,11 +269,10 @@ impl ConsumerState {
 
     /// Forgets a delivery and queues its nack, unless it is stale.
     pub(super) fn settle(&mut self, lease: LeaseId, nack: Option<NackKind>) {
-        if self.leases.remove(lease) {
-            self.return_credit(1);
-            if let Some(verdict) = nack {
-                self.nack(lease.delivery, verdict);
-            }
+        if self.leases.remove(lease)
+            && let Some(verdict) = nack
+        {
+            self.nack(lease.delivery, verdict);
         }
     }
 
@@ -364,10 +331,7 @@ impl ConsumerState {
 
     /// Returns whether acks may be batched for longer: a frame is already in flight, and the consumer has work left.
     pub(super) fn may_gather(&self) -> bool {
-        let has_work = match self.flow {
-            FlowControl::Window(known) => self.leases.len() > known / 2,
-            FlowControl::Credit(due) => due < self.prefetch.limit as u64 / 2,
-        };
+        let has_work = self.leases.len() > self.known_window / 2;
         (self.acks.has_frames_in_flight() || self.outputs.has_frames_in_flight())
             && has_work
             && self.acks.unsent().len() < RANGES_MAX
@@ -375,12 +339,6 @@ impl ConsumerState {
 
     /// The frames to send now.
     pub(super) fn frames(&mut self) -> Vec<Frame> {
-        if !self.accepts_outputs {
-            for ack in self.outputs.take_all() {
-                let message = "the node is too old for acks with outputs: upgrade all nodes, then run `weft cluster upgrade finalize`";
-                self.reject_outputs(ack, Error::refused(ErrorCode::FeatureLevel, message));
-            }
-        }
         let mut frames = self.nack_frames();
         if !self.extends.is_empty() {
             let mut ids = std::mem::take(&mut self.extends);
@@ -398,17 +356,10 @@ impl ConsumerState {
         }
 
         let window = self.window();
-        match &mut self.flow {
+        if self.known_window != window {
+            self.known_window = window;
             // The window comes first, so that the node does not refill the slots that a smaller one removes.
-            FlowControl::Window(known) if *known != window => {
-                *known = window;
-                frames.insert(0, Frame::Window(window as u32));
-            }
-            // Credit follows the acks, so that the owner knows which events are handled before it delivers more.
-            FlowControl::Credit(due @ 1..) if !self.is_paused && !self.outputs.is_backlogged() => {
-                frames.push(Frame::Credit(std::mem::take(due)));
-            }
-            _ => {}
+            frames.insert(0, Frame::Window(window as u32));
         }
         frames
     }

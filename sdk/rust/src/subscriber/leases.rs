@@ -50,8 +50,6 @@ pub(super) struct DueLeases {
     pub(super) extended: Vec<DeliveryId>,
     /// Whether a delivery's handling has lasted for `extension_max`.
     pub(super) has_expired: bool,
-    /// The number of abandoned deliveries whose ack deadline has passed.
-    pub(super) removed: usize,
 }
 
 impl Leases {
@@ -129,9 +127,8 @@ impl Leases {
     /// If a check is due, returns the deliveries to extend, and gives up those that have been held for too long.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<DueLeases> {
         self.check_at.filter(|due| *due <= now)?;
-        let before = self.held.len();
         self.held.retain(|_, lease| lease.phase != Phase::Abandoned || now - lease.since < self.ack_deadline);
-        let mut due = DueLeases { removed: before - self.held.len(), ..DueLeases::default() };
+        let mut due = DueLeases::default();
         self.check_at = (!self.held.is_empty()).then(|| now + self.interval());
         if self.extension_max.is_zero() {
             return Some(due);
@@ -189,7 +186,8 @@ mod tests {
 
         assert_eq!(leases.take_due(start + 25 * SECOND), Some(DueLeases { has_expired: true, ..DueLeases::default() }));
         assert!(!leases.holds(id));
-        assert_eq!(leases.take_due(start + 28 * SECOND), Some(DueLeases { removed: 1, ..DueLeases::default() }));
+        assert_eq!(leases.take_due(start + 28 * SECOND), Some(DueLeases::default()));
+        assert_eq!(leases.len(), 0);
         assert_eq!(leases.check_at(), None);
     }
 }

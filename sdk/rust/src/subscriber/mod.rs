@@ -118,7 +118,6 @@ impl SubscriberBuilder {
     }
 
     /// Makes an observer of a compacted topic fail with `OffsetTrimmed` if compaction has removed a tombstone before it was read.
-    /// Has no effect below feature level 4.
     pub fn watch(mut self) -> Self {
         self.is_watch = true;
         self

@@ -321,13 +321,11 @@ impl Observer {
         Ok(())
     }
 
-    /// Schedules one feed for all partitions. It replaces the separate feeds that a node of release 1 may have required.
+    /// Schedules one feed for all partitions.
     fn reopen_whole_topic(&mut self) {
-        self.open.clear();
+        // The old feed is still running if the client has returned to its zone.
         self.feeds.clear();
-        // A node of release 1 ignores `offsets`. It reads a topic with one partition from `offset`, and rejects other topics.
-        let offset = self.positions.get(&0).copied().unwrap_or(0);
-        let mut open = SubscribeOpen { offset, all_partitions: Some(true), ..self.template.clone() };
+        let mut open = SubscribeOpen { all_partitions: Some(true), ..self.template.clone() };
         open.set_start(StartAt::Offset);
         open.offsets.clone_from(&self.positions);
         self.reopen = VecDeque::from([open]);
@@ -356,13 +354,8 @@ impl Observer {
             self.backoff_until = None;
         }
         while let Some(open) = self.reopen.front().cloned() {
-            let is_whole_topic = open.all_partitions();
             match self.subscribe(open).await {
                 Ok(()) => drop(self.reopen.pop_front()),
-                Err(error) if is_whole_topic && error.code() == ErrorCode::InvalidArgument => {
-                    self.reopen.clear();
-                    self.reopen_partitions(0..self.topic.partitions);
-                }
                 Err(error) if self.client.awaits_credentials(&error) => tokio::time::sleep(CREDENTIALS_PAUSE).await,
                 Err(error) => return Err(error),
             }
@@ -396,7 +389,7 @@ impl Observer {
         let (requests, frames) = mpsc::channel(16);
         let first = requests.try_send(request(Request::Open(open)));
         debug_assert!(first.is_ok(), "the channel is new and empty");
-        let frames = with_keep_alives(connection.channel.liveness.clone(), frames, keep_alive());
+        let frames = with_keep_alives(frames, keep_alive());
         let channel = MonitoredChannel(connection.channel.clone());
         let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = async {
@@ -422,11 +415,9 @@ impl Observer {
         if is_relative && let Some(Frame::Opened(opened)) = &first {
             self.positions.extend(&opened.offsets);
         }
-        // Nodes of release 1 neither report nor accept the offsets of several partitions.
         if let Some(Frame::Opened(opened)) = first
             && partition.is_none()
             && !self.template.until_end
-            && !opened.offsets.is_empty()
         {
             self.resumes_whole_topic = true;
             for (partition, offset) in opened.offsets {

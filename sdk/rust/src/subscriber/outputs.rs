@@ -177,9 +177,8 @@ mod tests {
 
     type Confirmed = oneshot::Receiver<Result<(), Error>>;
 
-    fn consumer(accepts_outputs: bool, acks: u64) -> (ConsumerState, Vec<Confirmed>) {
+    fn consumer(acks: u64) -> (ConsumerState, Vec<Confirmed>) {
         let mut state = ConsumerState::new(256, std::time::Duration::ZERO);
-        state.accepts_outputs = accepts_outputs;
         let ack = |offset| {
             let (confirm, confirmed) = oneshot::channel();
             let id = DeliveryId::of(&Delivery { epoch: 1, offset, ..Delivery::default() });
@@ -212,7 +211,7 @@ mod tests {
 
     #[test]
     fn acks_share_a_frame_and_are_settled_separately() {
-        let (mut state, mut confirmed) = consumer(true, 4);
+        let (mut state, mut confirmed) = consumer(4);
         let frame = only_frame(&mut state);
         let codes = [ErrorCode::Overloaded, ErrorCode::SchemaMismatch, ErrorCode::FailedPrecondition];
         let refused = frame.acks[1..].iter().zip(codes).map(|(ack, code)| refusal(ack, code)).collect();
@@ -227,7 +226,7 @@ mod tests {
 
     #[test]
     fn a_resent_ack_keeps_its_outputs_and_may_have_taken_effect() {
-        let (mut state, mut confirmed) = consumer(true, 1);
+        let (mut state, mut confirmed) = consumer(1);
         let first = only_frame(&mut state);
         state.disconnect();
         let second = only_frame(&mut state);
@@ -240,7 +239,7 @@ mod tests {
 
     #[test]
     fn the_acks_of_two_deliveries_of_one_event_have_separate_outcomes() {
-        let (mut state, mut late) = consumer(true, 1);
+        let (mut state, mut late) = consumer(1);
         let (confirm, mut redelivered) = oneshot::channel();
         let id = DeliveryId::of(&Delivery { epoch: 1, ..Delivery::default() });
         let outputs = vec![crate::output("t", crate::event("k", "again"))];
@@ -253,12 +252,5 @@ mod tests {
         state.handle_ack_answer(AckAnswer { request_id: second.request_id, refused });
         assert_eq!(code(&mut late[0]), Some(Ok(())));
         assert_eq!(code(&mut redelivered), Some(Err(ErrorCode::FailedPrecondition)));
-    }
-
-    #[test]
-    fn a_node_without_outputs_gets_a_nack() {
-        let (mut state, mut confirmed) = consumer(false, 1);
-        assert!(matches!(state.frames()[..], [Frame::Nack(_)]));
-        assert_eq!(code(&mut confirmed[0]), Some(Err(ErrorCode::FeatureLevel)));
     }
 }

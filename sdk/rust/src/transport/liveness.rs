@@ -15,7 +15,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub(crate) struct Liveness {
     /// The interval between the channel's HTTP/2 pings.
     pub(crate) keep_alive: Duration,
-    has_heartbeats: AtomicBool,
     has_received: AtomicBool,
     is_aborted: AtomicBool,
     is_retired: AtomicBool,
@@ -26,16 +25,6 @@ impl Liveness {
     /// Creates the state of a channel that pings at this interval.
     pub(crate) fn new(keep_alive: Duration) -> Liveness {
         Liveness { keep_alive, ..Liveness::default() }
-    }
-
-    /// Records that the node supports heartbeats.
-    pub(crate) fn expect_heartbeats(&self) {
-        self.has_heartbeats.store(true, Ordering::Relaxed);
-    }
-
-    /// Older nodes send no heartbeats. HTTP/2 pings detect their silence.
-    pub(crate) fn has_heartbeats(&self) -> bool {
-        self.has_heartbeats.load(Ordering::Relaxed)
     }
 
     /// Returns whether bytes have arrived since the last call.

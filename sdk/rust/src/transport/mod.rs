@@ -1,7 +1,6 @@
 //! Wrappers of sockets and HTTP/2 bodies, and the rotation of addresses. They use none of Weft's messages.
 
 mod causes;
-mod greeting;
 mod liveness;
 mod nodes;
 mod peeked_body;
@@ -11,7 +10,6 @@ pub(crate) mod tls_failure;
 mod zone;
 
 pub(crate) use causes::{chain, is_refused_stream, root_cause, transport_message};
-pub(crate) use greeting::{Greeting, GreetingReader};
 pub(crate) use liveness::{Liveness, WatchedIo};
 pub(crate) use nodes::Nodes;
 pub(crate) use peeked_body::PeekedBody;

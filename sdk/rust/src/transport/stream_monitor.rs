@@ -1,7 +1,6 @@
 //! Heartbeats and keep-alive frames of long-lived streams. Behind a proxy, each can reach another node.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -12,8 +11,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::Status;
 use tonic::body::Body;
-
-use super::liveness::Liveness;
 
 /// The heartbeat interval that every long-lived stream requests.
 pub(crate) const HEARTBEAT_MS: u32 = 1_000;
@@ -30,23 +27,13 @@ fn every(period: Duration) -> Interval {
 }
 
 /// Returns `frames` with copies of `keep_alive`, a request without effect, so that no proxy takes the client for idle.
-pub(crate) fn with_keep_alives<T: Clone>(
-    liveness: Arc<Liveness>,
-    mut frames: mpsc::Receiver<T>,
-    keep_alive: T,
-) -> impl Stream<Item = T> {
+pub(crate) fn with_keep_alives<T: Clone>(mut frames: mpsc::Receiver<T>, keep_alive: T) -> impl Stream<Item = T> {
     let mut ticks = every(KEEP_ALIVE_INTERVAL);
     futures::stream::poll_fn(move |cx| {
         if let Poll::Ready(frame) = frames.poll_recv(cx) {
             return Poll::Ready(frame);
         }
-        while ticks.poll_tick(cx).is_ready() {
-            // Nodes without heartbeats may not know the frame.
-            if liveness.has_heartbeats() {
-                return Poll::Ready(Some(keep_alive.clone()));
-            }
-        }
-        Poll::Pending
+        ticks.poll_tick(cx).map(|_| Some(keep_alive.clone()))
     })
 }
 
@@ -55,17 +42,16 @@ pub(crate) fn with_keep_alives<T: Clone>(
 /// Any data counts as activity, because a large message can take long on a slow network.
 pub(crate) struct MonitoredBody {
     body: Body,
-    liveness: Arc<Liveness>,
     ticks: Interval,
     ticks_left: u32,
 }
 
 impl MonitoredBody {
-    /// Wraps a response on the channel that `liveness` belongs to.
-    pub(crate) fn new(body: Body, liveness: Arc<Liveness>) -> MonitoredBody {
+    /// Wraps a response on a channel that pings at the interval `keep_alive`.
+    pub(crate) fn new(body: Body, keep_alive: Duration) -> MonitoredBody {
         // An application that has raised its keep-alive interval tolerates longer silence.
-        let tick = (liveness.keep_alive / 2).max(Duration::from_millis(HEARTBEAT_MS.into()));
-        MonitoredBody { body, liveness, ticks: every(tick), ticks_left: OPEN_TICKS_MAX }
+        let tick = (keep_alive / 2).max(Duration::from_millis(HEARTBEAT_MS.into()));
+        MonitoredBody { body, ticks: every(tick), ticks_left: OPEN_TICKS_MAX }
     }
 }
 
@@ -80,9 +66,7 @@ impl HttpBody for MonitoredBody {
         }
         while self.ticks_left > 0 {
             ready!(self.ticks.poll_tick(cx));
-            if self.liveness.has_heartbeats() {
-                self.ticks_left -= 1;
-            }
+            self.ticks_left -= 1;
         }
         Poll::Ready(Some(Err(Status::unavailable("the node stopped responding"))))
     }
@@ -112,12 +96,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silence_counts_only_while_reading_from_a_node_with_heartbeats() {
-        let liveness = Arc::new(Liveness::default());
-        let mut body = MonitoredBody::new(Body::new(SilentBody), liveness.clone());
-        assert!(!fails_within(&mut body, 100).await);
-
-        liveness.expect_heartbeats();
+    async fn silence_counts_only_while_reading() {
+        let mut body = MonitoredBody::new(Body::new(SilentBody), Duration::ZERO);
         sleep(Duration::from_secs(100)).await;
         assert!(!fails_within(&mut body, 10).await);
         assert!(fails_within(&mut body, 10).await);

@@ -65,6 +65,29 @@ async fn rejected_credentials_are_retried_with_backoff() {
 }
 
 #[tokio::test]
+async fn an_old_cluster_is_rejected_unless_the_client_accepts_any_release() {
+    for (release, level) in [("0.5.0", 5), ("0.6.0", 5), ("0.1.0", 1)] {
+        let old = Fake::start(Log::default(), Fault::Release(release, level)).await;
+        let builder =
+            Client::builder().servers([old.address.to_string()]).timeout(2 * TIMEOUT).connect_timeout(TIMEOUT);
+        let error = tokio::time::timeout(TIMEOUT, builder.clone().connect()).await.unwrap().err().unwrap();
+        assert_eq!(error.code(), ErrorCode::FeatureLevel);
+        let message = error.to_string();
+        assert!(message.contains(release) && message.contains("`weft cluster upgrade finalize`"), "{message}");
+
+        let tool = builder.any_release().connect().await.unwrap();
+        assert_eq!(tool.cluster().version().await.unwrap().feature_level, level);
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_does_not_know_its_level_is_skipped() {
+    let starting = Fake::start(Log::default(), Fault::Release("0.6.0", 0)).await;
+    let ready = Fake::start(Log::default(), Fault::Release("0.7.0", 7)).await;
+    assert_eq!(client(&[&starting, &ready]).await.connected_to(), Some(ready.address.to_string()));
+}
+
+#[tokio::test]
 async fn a_channel_follows_its_token_file() {
     let (address, last_token) = rejecting_server().await;
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -1,5 +1,7 @@
 //! A fake node: real gRPC on loopback, a log shared between fakes, and injectable faults.
 
+mod cluster;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -14,6 +16,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt};
 use weft_batch::{Batch, Stamp};
+use weft_proto::v1::cluster_server::ClusterServer;
 use weft_proto::v1::events_server::{Events, EventsServer};
 use weft_proto::v1::topics_server::{Topics, TopicsServer};
 use weft_proto::v1::*;
@@ -39,6 +42,8 @@ pub(crate) enum Fault {
     CutOff,
     /// Omits the cursors from this many group descriptions. The group has acked the first event of each partition.
     CursorsLate(Arc<AtomicU32>),
+    /// Reports this release and feature level.
+    Release(&'static str, u32),
 }
 
 /// The partitions' logs, shared by all fakes of a test.
@@ -70,6 +75,14 @@ impl Log {
     fn end(&self, partition: u32) -> u64 {
         let log = self.0.lock().unwrap();
         log.batches.get(&partition).and_then(|batches| batches.last()).map_or(0, |batch| batch.header().end_offset())
+    }
+
+    /// Returns the offset at which an observer starts.
+    fn start(&self, open: &SubscribeOpen, partition: u32) -> u64 {
+        match open.start() {
+            StartAt::Last => self.end(partition).saturating_sub(open.offset),
+            _ => open.offsets.get(&partition).copied().unwrap_or(open.offset),
+        }
     }
 
     /// Stores a batch if it has the next sequence, and deduplicates retries.
@@ -113,6 +126,7 @@ impl Fake {
         let address = listener.local_addr().unwrap();
         let service = FakeService { log, fault };
         let server = tonic::transport::Server::builder()
+            .add_service(ClusterServer::new(service.clone()))
             .add_service(TopicsServer::new(service.clone()))
             .add_service(EventsServer::new(service).max_decoding_message_size(16 << 20));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
@@ -266,18 +280,9 @@ impl Events for FakeService {
         let Some(subscribe_request::Frame::Open(open)) = requests.message().await?.and_then(|first| first.frame) else {
             return Err(Status::invalid_argument("the first frame is not open"));
         };
-        // Like a node of release 1, a fake ignores `offsets`, and would start a topic with one partition at `offset`.
-        if open.partition.is_none() && open.start() == StartAt::Offset {
-            assert_eq!(open.offsets.get(&0), Some(&open.offset));
-            let details = ErrorDetails::with_error_info("INVALID_ARGUMENT", "weft", HashMap::<String, String>::new());
-            return Err(Status::with_error_details(Code::InvalidArgument, "specify the partition", details));
-        }
         let mut opened =
             SubscribeOpened { topic: Some(topic()), ack_deadline_ms: 30_000, ..SubscribeOpened::default() };
-        // A breaking fake reports start offsets like a later release, so that an observer resumes on an older node.
-        if matches!(self.fault, Fault::BreakAfter(_)) && open.start() == StartAt::Earliest {
-            opened.offsets = (0..PARTITIONS).map(|partition| (partition, 0)).collect();
-        }
+        opened.offsets = (0..PARTITIONS).map(|partition| (partition, self.log.start(&open, partition))).collect();
         send(&frames, subscribe_response::Frame::Opened(opened)).await;
         if open.group.is_empty() {
             tokio::spawn(observe(self.clone(), open, requests, frames));
@@ -361,10 +366,7 @@ async fn observe(
         if open.partition.is_some_and(|wanted| wanted != partition) {
             continue;
         }
-        let from_offset = match open.start() {
-            StartAt::Last => service.log.end(partition).saturating_sub(open.offset),
-            _ => open.offset,
-        };
+        let from_offset = service.log.start(&open, partition);
         let batches = service.log.0.lock().unwrap().batches.get(&partition).cloned().unwrap_or_default();
         for batch in batches.into_iter().filter(|batch| batch.header().end_offset() > from_offset) {
             if matches!(service.fault, Fault::BreakAfter(count) if sent == count) {
@@ -385,7 +387,8 @@ async fn consume(
     mut requests: Streaming<SubscribeRequest>,
     frames: mpsc::Sender<Result<SubscribeResponse, Status>>,
 ) {
-    let mut credit = open.credit;
+    let mut window = open.window() as usize;
+    let mut unsettled = 0_usize;
     let mut waiting = Vec::new();
     for (partition, batches) in &service.log.0.lock().unwrap().batches {
         for batch in batches {
@@ -408,10 +411,10 @@ async fn consume(
     waiting.reverse();
     let mut sent = 0;
     loop {
-        while credit > 0
+        while unsettled < window
             && let Some(delivery) = waiting.pop()
         {
-            credit -= 1;
+            unsettled += 1;
             sent += 1;
             let deliveries = vec![delivery];
             send(&frames, subscribe_response::Frame::Deliveries(DeliveryFrame { deliveries })).await;
@@ -421,13 +424,15 @@ async fn consume(
             return;
         }
         match requests.message().await {
-            Ok(Some(SubscribeRequest { frame: Some(subscribe_request::Frame::Credit(more)) })) => credit += more,
+            Ok(Some(SubscribeRequest { frame: Some(subscribe_request::Frame::Window(size)) })) => {
+                window = size as usize
+            }
+            Ok(Some(SubscribeRequest { frame: Some(subscribe_request::Frame::Nack(nack)) })) => {
+                unsettled = unsettled.saturating_sub(positions(&nack.ranges).len());
+            }
             Ok(Some(SubscribeRequest { frame: Some(subscribe_request::Frame::Ack(ack)) })) => {
-                let acked: Vec<(u32, u64)> = ack
-                    .ranges
-                    .iter()
-                    .flat_map(|range| (range.first..=range.last).map(|offset| (range.partition, offset)))
-                    .collect();
+                let acked = positions(&ack.ranges);
+                unsettled = unsettled.saturating_sub(acked.len());
                 service.log.0.lock().unwrap().acked.extend(acked);
                 let answer = AckAnswer { request_id: ack.request_id, refused: Vec::new() };
                 send(&frames, subscribe_response::Frame::Ack(answer)).await;
@@ -436,4 +441,8 @@ async fn consume(
             Ok(None) | Err(_) => return,
         }
     }
+}
+
+fn positions(ranges: &[OffsetRange]) -> Vec<(u32, u64)> {
+    ranges.iter().flat_map(|range| (range.first..=range.last).map(|offset| (range.partition, offset))).collect()
 }

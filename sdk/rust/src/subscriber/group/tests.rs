@@ -3,7 +3,7 @@
 use weft_proto::v1::{self, AckFrame, AckRefusal};
 
 use super::*;
-use crate::error::Retry;
+use crate::error::{ErrorCode, Retry};
 
 /// Returns a consumer with a window that has received offsets 7 to 9, and has started the first.
 fn consumer(now: Instant) -> (ConsumerState, LeaseId) {
@@ -27,13 +27,12 @@ fn release(first: u64, last: u64) -> Frame {
 }
 
 #[test]
-fn a_redelivery_replaces_the_waiting_delivery_and_keeps_its_credit() {
+fn a_redelivery_replaces_the_waiting_delivery() {
     let now = Instant::now();
     let mut state = ConsumerState::new(CREDIT, Duration::MAX);
     state.deliver(vec![delivery(7), Delivery { attempt: 2, ..delivery(7) }], now);
     assert_eq!(state.take(now).map(|(_, delivery)| delivery.attempt), Some(2));
     assert!(state.take(now).is_none());
-    assert_eq!(state.frames(), [Frame::Credit(1)]);
 }
 
 #[test]
@@ -43,13 +42,6 @@ fn a_paused_consumer_releases_waiting_deliveries_and_gets_no_more() {
     state.is_group_paused = true;
     state.tick(now, false);
     assert_eq!(state.frames(), [Frame::Window(0), release(8, 9)]);
-
-    let (mut state, _) = consumer(now);
-    state.use_credit();
-    state.tick(now, true);
-    assert_eq!(state.frames(), [release(8, 9)]);
-    state.tick(now, false);
-    assert_eq!(state.frames(), [Frame::Credit(2)]);
 }
 
 #[test]
