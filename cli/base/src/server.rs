@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_sdk::{Builder, Channel, Client, Error, Tls, Token};
+use weft_sdk::{Builder, Channel, Client, ConnectFailureKind, Error, Tls, Token};
 
 use super::args::{TargetFlags, TlsFlags, TokenFlags};
 use super::failure::Failure;
@@ -73,23 +73,15 @@ impl Target {
         let mut connected = client.connected().await;
         let grace = timeout.min(STARTUP_GRACE);
         let deadline = Instant::now() + grace;
-        if reports_waits && self.is_not_listening(&connected) {
+        if reports_waits && is_not_listening(&connected) {
             eprintln!("weft: waiting up to {grace:?} for a node to accept connections");
         }
-        while self.is_not_listening(&connected) && Instant::now() < deadline {
+        while is_not_listening(&connected) && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
             connected = client.connected().await;
         }
         connected?;
         Ok(client)
-    }
-
-    /// Whether a server refused the TCP connection. Unlike a TLS error, that may resolve by itself.
-    fn is_not_listening(&self, connected: &Result<(), Error>) -> bool {
-        let Err(Error::Unreachable(reason)) = connected else { return false };
-        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
-        let mut addresses = self.servers.iter().map(|server| server.trim_start_matches("https://"));
-        addresses.any(|address| reason.contains(&weft_sdk::explain(address, &refused)))
     }
 
     /// Returns a client without waiting for a connection. Each request retries for up to `timeout`, even if the nodes
@@ -158,6 +150,11 @@ impl Target {
         }
         Err(Failure::unreachable(failures.join("; ")))
     }
+}
+
+/// Whether a server refused the TCP connection. Unlike a TLS error, that may resolve by itself.
+fn is_not_listening(connected: &Result<(), Error>) -> bool {
+    matches!(connected, Err(Error::Unreachable(failure)) if failure.kind() == ConnectFailureKind::NotListening)
 }
 
 /// Prints to stderr why a request is blocked, after `REPORT_AFTER` and whenever the reason changes. Never returns.

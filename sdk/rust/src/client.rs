@@ -19,7 +19,7 @@ pub use self::builder::Builder;
 use crate::access::Access;
 use crate::cluster::Cluster;
 use crate::connection_state::ConnectionState;
-use crate::error::{Error, Retry};
+use crate::error::{ConnectFailureKind, Error, Retry};
 use crate::groups::Groups;
 use crate::handlers::Handlers;
 use crate::manager::{Connection, Link};
@@ -29,7 +29,6 @@ use crate::schemas::Schemas;
 use crate::services::Services;
 use crate::subscriber::SubscriberBuilder;
 use crate::telemetry::{self, Metrics};
-use crate::tls;
 use crate::token::Channel;
 use crate::topics::Topics;
 
@@ -466,7 +465,7 @@ impl Client {
     /// subscriber should wait instead of ending.
     pub(crate) fn awaits_credentials(&self, error: &Error) -> bool {
         let is_correctable = match error {
-            Error::Unreachable(why) => tls::is_tls_failure(why),
+            Error::Unreachable(failure) => failure.kind() == ConnectFailureKind::Tls,
             _ => error.code() == ErrorCode::Unauthenticated && self.inner.has_renewable_credentials,
         };
         is_correctable && !self.is_interactive()

@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::{Endpoint, Uri};
 
-use crate::error::{Error, ErrorCode, chain, root_cause};
+use crate::error::{ConnectFailure, ConnectFailureKind, Error, ErrorCode, chain, root_cause};
 use crate::tls::{self, Tls, TlsDialer};
 use crate::token::{Channel, Token};
 use crate::transport::{AddressRotation, Liveness, WatchedIo};
@@ -22,8 +22,6 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The ping interval of a connection from [`channel`].
 const CHANNEL_KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// The prefix of the message for a refused connection. [`is_refusal`] matches on it.
-const REFUSED: &str = "nothing listens on";
 /// The maximum HTTP/2 frame size, which fits a default-sized batch.
 const FRAME_BYTES: u32 = 128 << 10;
 
@@ -189,9 +187,10 @@ pub async fn channel(server: &str, tls: &Tls, token: Option<Token>, timeout: Dur
 /// Returns whether waiting is unlikely to fix a connection error: the port is closed, TLS failed, the credentials
 /// were rejected, or the node is too old.
 pub(crate) fn is_refusal(error: &Error) -> bool {
-    is_forbidden(error)
-        || error.code() == ErrorCode::FeatureLevel
-        || matches!(error, Error::Unreachable(why) if why.starts_with(REFUSED) || tls::is_tls_failure(why))
+    match error {
+        Error::Unreachable(failure) => failure.kind() != ConnectFailureKind::Other,
+        _ => is_forbidden(error) || error.code() == ErrorCode::FeatureLevel,
+    }
 }
 
 /// Returns whether a node rejected the client's credentials or permissions.
@@ -201,27 +200,34 @@ pub(crate) fn is_forbidden(error: &Error) -> bool {
 
 /// Returns a human-readable explanation of why connecting to `address` failed with `error`.
 pub fn explain(address: &str, error: &(dyn std::error::Error + 'static)) -> String {
+    diagnose(address, error).to_string()
+}
+
+/// Classifies and explains the failure of a connection to `address`.
+pub(crate) fn diagnose(address: &str, error: &(dyn std::error::Error + 'static)) -> ConnectFailure {
     let mut cause = Some(error);
     while let Some(error) = cause {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let tls = error.downcast_ref().or_else(|| inner.and_then(|inner| inner.downcast_ref()));
         if let Some(message) = tls.and_then(|error| tls::explain(address, error)) {
-            return message;
+            return ConnectFailure::new(ConnectFailureKind::Tls, message);
         }
         if error.downcast_ref().and_then(h2::Error::reason) == Some(h2::Reason::INADEQUATE_SECURITY) {
-            return tls::wants_tls(address);
+            return ConnectFailure::new(ConnectFailureKind::Tls, tls::wants_tls(address));
         }
         match error.downcast_ref::<io::Error>().map(io::Error::kind) {
             Some(io::ErrorKind::ConnectionRefused) => {
-                return format!(
-                    "{REFUSED} {address}: is a node running there? `weft dev` starts a development cluster"
+                let message = format!(
+                    "nothing listens on {address}: is a node running there? `weft dev` starts a development cluster"
                 );
+                return ConnectFailure::new(ConnectFailureKind::NotListening, message);
             }
-            Some(io::ErrorKind::TimedOut) => return format!("{address} is not responding"),
+            Some(io::ErrorKind::TimedOut) => return format!("{address} is not responding").into(),
             Some(io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof) => {
                 return format!(
                     "{address} closed the connection: it is not a node's client port, or the node is stopping"
-                );
+                )
+                .into();
             }
             _ => cause = error.source(),
         }
@@ -230,16 +236,16 @@ pub fn explain(address: &str, error: &(dyn std::error::Error + 'static)) -> Stri
     let inmost = root_cause(error);
     if text.contains("lookup") || text.contains("resolve") {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        return format!("the name {host} does not resolve");
+        return format!("the name {host} does not resolve").into();
     }
     // The HTTP/2 layer keeps only the text of a TLS error, not its type.
     if text.contains("CertificateRequired") {
-        return tls::wants_certificate(address);
+        return ConnectFailure::new(ConnectFailureKind::Tls, tls::wants_certificate(address));
     }
     if text.contains("http2") || text.contains("h2 protocol") || text.contains("frame") {
-        return format!("{address} responds, but is not a node's client port (gRPC)");
+        return format!("{address} responds, but is not a node's client port (gRPC)").into();
     }
-    format!("{address}: {inmost}")
+    format!("{address}: {inmost}").into()
 }
 
 /// Opens an HTTP/2 connection to `host:port`.
@@ -280,7 +286,7 @@ pub(crate) async fn open(
     let opening = endpoint.connect_with_connector(service);
     match tokio::time::timeout(timeout.connect, opening).await {
         Ok(Ok(channel)) => Ok(Channel::new(channel, token, liveness)),
-        Ok(Err(error)) => Err(Error::Unreachable(explain(address, &error).into())),
+        Ok(Err(error)) => Err(Error::Unreachable(diagnose(address, &error))),
         Err(_) => Err(Error::Unreachable(format!("{address}: no connection in {:?}", timeout.connect).into())),
     }
 }
@@ -334,6 +340,21 @@ mod tests {
                 .to_string()
                 .contains("for all or for none")
         );
+    }
+
+    #[test]
+    fn only_closed_ports_and_tls_failures_are_refusals() {
+        let expired = io::Error::other(rustls::Error::from(rustls::CertificateError::Expired));
+        for (error, kind) in [
+            (io::ErrorKind::ConnectionRefused.into(), ConnectFailureKind::NotListening),
+            (expired, ConnectFailureKind::Tls),
+            (io::ErrorKind::TimedOut.into(), ConnectFailureKind::Other),
+        ] {
+            let failure = diagnose("a:1", &error);
+            assert_eq!(failure.kind(), kind);
+            assert_eq!(is_refusal(&Error::Unreachable(failure)), kind != ConnectFailureKind::Other);
+        }
+        assert!(!is_refusal(&Error::Unreachable("nothing listens on a:1".into())), "the text decides nothing");
     }
 
     #[test]

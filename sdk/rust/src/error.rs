@@ -45,7 +45,7 @@ pub enum Error {
     },
     /// No node could be reached before the timeout. The request was not sent.
     #[error("no node can be reached: {0}")]
-    Unreachable(Arc<str>),
+    Unreachable(ConnectFailure),
     /// The connection was lost before the response arrived. The request may or may not have taken effect.
     #[error("the connection was lost before the response: {0}")]
     Lost(Arc<str>),
@@ -58,6 +58,49 @@ pub enum Error {
     /// The client, producer or subscriber is closed.
     #[error("it is closed")]
     Closed,
+}
+
+/// Why no node could be reached.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct ConnectFailure {
+    kind: ConnectFailureKind,
+    message: Arc<str>,
+}
+
+/// The kind of a [`ConnectFailure`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConnectFailureKind {
+    /// The host refused the TCP connection.
+    NotListening,
+    /// TLS fails until a certificate or a setting changes.
+    Tls,
+    /// Any other failure, such as a timeout.
+    Other,
+}
+
+impl ConnectFailure {
+    pub(crate) fn new(kind: ConnectFailureKind, message: String) -> ConnectFailure {
+        ConnectFailure { kind, message: message.into() }
+    }
+
+    /// Returns the kind of the failure.
+    pub fn kind(&self) -> ConnectFailureKind {
+        self.kind
+    }
+}
+
+impl From<String> for ConnectFailure {
+    fn from(message: String) -> ConnectFailure {
+        ConnectFailure::new(ConnectFailureKind::Other, message)
+    }
+}
+
+impl From<&str> for ConnectFailure {
+    fn from(message: &str) -> ConnectFailure {
+        message.to_owned().into()
+    }
 }
 
 impl Error {

@@ -109,7 +109,7 @@ pub use client::{Builder, Client};
 pub use cluster::Cluster;
 pub use connect::{Connector, Io, channel, explain, server_address};
 pub use connection_state::ConnectionState;
-pub use error::{Error, ErrorCode, Retry};
+pub use error::{ConnectFailure, ConnectFailureKind, Error, ErrorCode, Retry};
 pub use failover_channel::FailoverChannel;
 pub use groups::Groups;
 pub use handlers::Handlers;

@@ -202,7 +202,7 @@ impl ConnectionManager {
             Ok(Ok((_, Some(rejection)))) => Err(rejection),
             // A transport error, not a node's response. The root cause is more informative.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
-                Err(Error::Unreachable(connect::explain(address, &status).into()))
+                Err(Error::Unreachable(connect::diagnose(address, &status)))
             }
             Ok(Err(status)) => {
                 if let Some(Ok(addresses)) = status.metadata().get("weft-redirect").map(|value| value.to_str()) {

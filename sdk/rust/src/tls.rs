@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::connect::Io;
 use crate::error::Error;
-pub(crate) use crate::transport::tls_failure::{explain, is_tls_failure, wants_certificate, wants_tls};
+pub(crate) use crate::transport::tls_failure::{explain, wants_certificate, wants_tls};
 
 /// HTTP/2 as ALPN names it. Source: RFC 9113 §3.1.
 const HTTP2: &[u8] = b"h2";
@@ -167,11 +167,6 @@ mod tests {
         assert!(explained(CertificateError::Expired.into()).contains("has expired"));
         assert!(explained(rustls::InvalidMessage::InvalidContentType.into()).contains("does not use TLS"));
         assert!(explained(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)).contains("--tls-cert"));
-        assert!(
-            [explained(CertificateError::Expired.into()), wants_tls("n1:7400")]
-                .iter()
-                .all(|message| is_tls_failure(message))
-        );
         assert_eq!(explain("n1:7400", &rustls::Error::General("odd".into())), None);
     }
 }

@@ -163,7 +163,9 @@ impl Channel {
         // The failures of a connection are left to its calls.
         let Ok(response) = self.inner.clone().oneshot(request).await else { return Ok(()) };
         match tonic::Status::from_header_map(response.headers()).map(Error::from) {
-            Some(Error::Refused { code: ErrorCode::NotReady, message, .. }) => Err(Error::Unreachable(message)),
+            Some(Error::Refused { code: ErrorCode::NotReady, message, .. }) => {
+                Err(Error::Unreachable((*message).into()))
+            }
             _ => Ok(()),
         }
     }

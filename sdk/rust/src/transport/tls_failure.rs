@@ -2,14 +2,6 @@
 
 use rustls::{AlertDescription, CertificateError};
 
-/// The prefix of the messages for TLS failures that last until a certificate or setting changes.
-const TLS_FAILURE_PREFIX: &str = "TLS with ";
-
-/// Returns whether a message describes such a TLS failure.
-pub(crate) fn is_tls_failure(why: &str) -> bool {
-    why.starts_with(TLS_FAILURE_PREFIX)
-}
-
 /// Explains a failed handshake. Returns `None` if rustls's own message is sufficient.
 pub(crate) fn explain(address: &str, error: &rustls::Error) -> Option<String> {
     let why = match error {
@@ -18,7 +10,7 @@ pub(crate) fn explain(address: &str, error: &rustls::Error) -> Option<String> {
         rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => return Some(wants_certificate(address)),
         _ => return None,
     };
-    Some(format!("{TLS_FAILURE_PREFIX}{address}: {why}"))
+    Some(format!("TLS with {address}: {why}"))
 }
 
 fn certificate_problem(error: &CertificateError) -> String {
@@ -40,14 +32,14 @@ fn certificate_problem(error: &CertificateError) -> String {
 /// The message for a node that requires a client certificate.
 pub(crate) fn wants_certificate(address: &str) -> String {
     format!(
-        "{TLS_FAILURE_PREFIX}{address}: the server requires a client certificate; pass one with --tls-cert FILE --tls-key FILE"
+        "TLS with {address}: the server requires a client certificate; pass one with --tls-cert FILE --tls-key FILE"
     )
 }
 
 /// The message for a node that requires TLS.
 pub(crate) fn wants_tls(address: &str) -> String {
     format!(
-        "{TLS_FAILURE_PREFIX}{address}: the server requires TLS; put https:// before its address, or pass its CA certificate \
+        "TLS with {address}: the server requires TLS; put https:// before its address, or pass its CA certificate \
              with --tls-ca FILE"
     )
 }
