@@ -95,8 +95,7 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 
 fn read_pem(file: &Path) -> Result<String, Error> {
     let bytes = std::fs::read(file).map_err(|error| unusable(file, error))?;
-    // Text outside the PEM sections may be in any encoding.
-    Ok(weft_common::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
+    weft_common::text::decode(&bytes).map_err(|error| unusable(file, error))
 }
 
 fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {
@@ -154,6 +153,20 @@ mod tests {
         assert!(missing.starts_with("nowhere/ca.pem: "), "{missing}");
         let empty = Tls::default().ca_file("/dev/null").config(&[]).expect_err("it is empty").to_string();
         assert!(empty.contains("contains no PEM certificate"), "{empty}");
+    }
+
+    #[test]
+    fn a_pem_file_may_have_a_mark_and_crlf_but_must_be_text() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let read = |content: &[u8]| {
+            std::fs::write(&file, content).expect("the file is writable");
+            certificates(file.path())
+        };
+        let pem = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+        let saved = format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+        assert_eq!(read(saved.as_bytes()).expect("a certificate"), [CertificateDer::from(vec![1, 2, 3])]);
+        let error = read(&[&b"caf\xe9\n"[..], pem.as_bytes()].concat()).expect_err("Latin-1").to_string();
+        assert!(error.contains("UTF-8"), "{error}");
     }
 
     #[test]
