@@ -9,15 +9,14 @@ import pytest
 
 import weft
 from weft import _connection
-from weft._transport.http2 import Http2Connection
 from weft.v1 import cluster_pb2, cluster_pb2_grpc
 
 
 class ScriptedNode(cluster_pb2_grpc.ClusterServicer):
-    """Serves only the member stream and a method that never responds."""
+    """Serves only the member stream, the version and a method that never responds."""
 
-    def __init__(self, is_outdated):
-        self.is_outdated = is_outdated
+    def __init__(self, feature_level):
+        self.feature_level = feature_level
         self.is_silent = False
         self.is_revoked = False
         self.members = []
@@ -28,14 +27,16 @@ class ScriptedNode(cluster_pb2_grpc.ClusterServicer):
         if self.is_revoked:
             await self._reject(context)
         members = [cluster_pb2.Member(client_address=address) for address in self.members]
-        heartbeat_ms = 0 if self.is_outdated else request.heartbeat_ms
-        await context.write(cluster_pb2.WatchMembersResponse(members=members, heartbeat_ms=heartbeat_ms))
+        await context.write(cluster_pb2.WatchMembersResponse(members=members, heartbeat_ms=request.heartbeat_ms))
         self.watched.set()
         while not self.is_revoked:
             await asyncio.sleep(0.02)
             if not self.is_silent:
                 await context.write(cluster_pb2.WatchMembersResponse(heartbeat=True))
         await self._reject(context)
+
+    async def GetVersion(self, request, context):
+        return cluster_pb2.Version(version="0.6.0", feature_level=self.feature_level)
 
     async def _reject(self, context):
         await context.abort(grpc.StatusCode.UNAUTHENTICATED, "revoked", (("weft-code", "UNAUTHENTICATED"),))
@@ -46,8 +47,8 @@ class ScriptedNode(cluster_pb2_grpc.ClusterServicer):
 
 
 @asynccontextmanager
-async def scripted_node(is_outdated=False):
-    node = ScriptedNode(is_outdated)
+async def scripted_node(feature_level=6):
+    node = ScriptedNode(feature_level)
     node.server = grpc.aio.server()
     cluster_pb2_grpc.add_ClusterServicer_to_server(node, node.server)
     node.address = f"127.0.0.1:{node.server.add_insecure_port('127.0.0.1:0')}"
@@ -72,10 +73,18 @@ async def test_leaves_a_silent_node_for_a_learned_member(monkeypatch):
             await second.watched.wait()
 
 
-async def test_rejects_a_cluster_of_an_earlier_release():
-    async with scripted_node(is_outdated=True) as node:
-        with pytest.raises(weft.WeftError, match="FEATURE_LEVEL"):
+async def test_rejects_a_cluster_below_level_6():
+    async with scripted_node(feature_level=5) as node:
+        with pytest.raises(
+            weft.WeftError, match=r"FEATURE_LEVEL: .*0.6.0 at feature level 5.*cluster upgrade finalize"
+        ):
             await weft.connect(node.address, timeout=60)
+
+
+async def test_waits_for_a_node_that_does_not_know_its_level():
+    async with scripted_node(feature_level=0) as node:
+        with pytest.raises(weft.WeftError, match=r"UNREACHABLE: .*is starting"):
+            await weft.connect(node.address, timeout=1)
 
 
 async def test_client_outlives_a_rejected_token():
@@ -133,25 +142,6 @@ async def test_connects_through_a_proxy(monkeypatch, status):
                 await weft.connect("node.invalid:7400", timeout=1)
     assert requests[0].startswith(b"CONNECT node.invalid:7400 ")
     assert b"Basic c2hvcDpwQHNz" in requests[0]
-
-
-async def test_producer_stops_compressing_for_a_node_that_rejects_it(cluster, monkeypatch):
-    start = Http2Connection.start
-    compressed = []
-
-    def reject_compression(connection, headers, compresses):
-        call = start(connection, headers, compresses)
-        if compresses:
-            compressed.append(call)
-            call.on_headers({"grpc-status": "12"})
-        return call
-
-    monkeypatch.setattr(Http2Connection, "start", reject_compression)
-    async with weft.connect(cluster.servers, **cluster.options, compression="gzip") as client:
-        for topic in ("uncompressed-1", "uncompressed-2"):
-            await client.create_topic(topic, partitions=1)
-            assert (await client.publish(topic, "")).offset == 0
-    assert len(compressed) == 1
 
 
 async def test_waits_take_a_timeout():

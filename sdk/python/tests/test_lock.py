@@ -1,8 +1,6 @@
 import asyncio
 from types import SimpleNamespace
 
-import pytest
-
 from weft import ErrorCode, KeyValueStore, Retry, WeftError
 from weft._events import TOMBSTONE, build
 from weft.v1 import events_pb2
@@ -15,11 +13,10 @@ class MemoryStore(KeyValueStore):
         connection = SimpleNamespace(config=SimpleNamespace(timeout=60))
         super().__init__(SimpleNamespace(_connection=connection, _locks=set()), "locks")
         self.log = []
-        self.expires_keys = True
         self.after_write = None
 
     async def _look_up(self, key, timeout=None):
-        response = events_pb2.GetKeyResponse(expires_keys=self.expires_keys)
+        response = events_pb2.GetKeyResponse()
         if self.log and self.log[-1].type != TOMBSTONE:
             response.latest.CopyFrom(events_pb2.StoredEvent(offset=len(self.log) - 1, event=self.log[-1]))
         return response
@@ -64,11 +61,3 @@ async def test_a_cancelled_acquisition_is_not_renewed():
     acquiring.cancel()
     await asyncio.wait([acquiring])
     assert not [task for task in asyncio.all_tasks() if task.get_coro().__qualname__ == "Lock._renew"]
-
-
-async def test_refuses_a_cluster_whose_keys_do_not_expire():
-    store = MemoryStore()
-    store.expires_keys = False
-    with pytest.raises(WeftError, match="FEATURE_LEVEL"):
-        await store.lock("leader")
-    assert not store.log

@@ -62,14 +62,6 @@ async def test_the_acks_of_two_deliveries_of_one_event_have_separate_outcomes():
     assert await codes(acks) == [None, "FAILED_PRECONDITION"]
 
 
-async def test_an_older_node_gets_a_nack_instead_of_a_plain_ack():
-    state = new_state()
-    state.output_acks.is_supported = False
-    ack = deliver(state, 0)[0].ack(publish=[Output("invoices", "data")])
-    assert [frame.WhichOneof("frame") for frame in state.take_frames()] == ["nack"]
-    assert await codes([ack]) == ["FEATURE_LEVEL"]
-
-
 def test_limits_acks_and_frames():
     state = new_state()
     deliveries = deliver(state, *range(10))

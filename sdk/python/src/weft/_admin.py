@@ -16,10 +16,10 @@ _LIMITS = ("max_concurrent", "rate_limit", "rate_period_ms", "fair_header")
 
 
 def _ignored_limits(topic: str, declared: events_pb2.GroupSettings, group: events_pb2.Group) -> list[str]:
-    """Returns a warning for each declared limit that the group lacks, because it existed or the node is too old."""
+    """Returns a warning for each declared limit that the group lacks, because it already existed."""
     return [
         f"group {group.name} of topic {topic} has {field.name} {getattr(group.settings, field.name)!r}, not the "
-        f"declared {value!r}; configure the group once all nodes run release 0.6 or later"
+        f"declared {value!r}; change it with configure_group"
         for field, value in declared.ListFields()
         if field.name in _LIMITS and getattr(group.settings, field.name) != value
     ]
@@ -100,10 +100,7 @@ class TopicAdmin:
         request = events_pb2.ConfigureTopicRequest(
             name=topic, namespace=self.namespace, partitions=in_range("count", count, 1, 1024)
         )
-        changed = await self._connection.call("Topics/ConfigureTopic", request, events_pb2.Topic, timeout=timeout)
-        if changed.partitions != count:
-            raise WeftError(ErrorCode.FEATURE_LEVEL, "the node cannot change the partition count: upgrade the cluster")
-        return changed
+        return await self._connection.call("Topics/ConfigureTopic", request, events_pb2.Topic, timeout=timeout)
 
     async def truncate_topic(
         self,
@@ -239,9 +236,7 @@ class TopicAdmin:
         request = events_pb2.ConfigureGroupRequest(
             topic=topic, namespace=self.namespace, group=group, settings=settings
         )
-        changed = await self._connection.call("Topics/ConfigureGroup", request, events_pb2.Group, timeout=timeout)
-        self._connection.log_warnings(_ignored_limits(topic, settings, changed))
-        return changed
+        return await self._connection.call("Topics/ConfigureGroup", request, events_pb2.Group, timeout=timeout)
 
     async def describe_group(
         self, topic: str, group: str, *, timeout: float | None = None

@@ -29,6 +29,8 @@ DRAIN_GRACE_S = 5.0
 LOOKUP_TIMEOUT_S = 5.0
 MEMBERS_MAX = 256
 REMEMBERED_WARNINGS_MAX = 1000
+# The level of release 0.6.0. No earlier node can run at it, so the level also proves the release.
+FEATURE_LEVEL_MIN = 6
 
 MemberStream = Stream[cluster_pb2.WatchMembersResponse]
 
@@ -221,9 +223,7 @@ class Connection:
             request = cluster_pb2.WatchMembersRequest(heartbeat_ms=HEARTBEAT_MS, on_redirect=on_redirect)
             stream = node.watch("Cluster/WatchMembers", request, cluster_pb2.WatchMembersResponse)
             first = await stream.read(timeout)
-            if not first.heartbeat_ms:
-                message = f"{node.address} runs a release that is too old for this SDK: upgrade the cluster"
-                raise WeftError(ErrorCode.FEATURE_LEVEL, message)
+            await _check_release(node, timeout)
         except WeftError as error:
             node.close()
             if isinstance(error, RedirectError):
@@ -296,3 +296,17 @@ class Connection:
         for node in list(self._open_nodes):
             node.close()
         self._changed.notify()
+
+
+async def _check_release(node: Node, timeout: float) -> None:
+    """Rejects an old cluster, which would ignore the fields that it does not know, and report success."""
+    version = await node.unary("Cluster/GetVersion", cluster_pb2.GetVersionRequest(), cluster_pb2.Version, timeout)
+    if version.feature_level == 0:
+        raise unreachable(f"{node.address} is starting")
+    if version.feature_level < FEATURE_LEVEL_MIN:
+        message = (
+            f"node {node.address} runs release {version.version} at feature level {version.feature_level}, but this "
+            f"client needs level {FEATURE_LEVEL_MIN}: upgrade all nodes to 0.6.0, then run "
+            "`weft cluster upgrade finalize`"
+        )
+        raise WeftError(ErrorCode.FEATURE_LEVEL, message)

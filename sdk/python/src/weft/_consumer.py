@@ -112,7 +112,6 @@ class Consumer:
         self._failure: WeftError | None = None
         self._closing: asyncio.Task[None] | None = None
         self._suspending: asyncio.Task[None] | None = None
-        self._needs_larger_window = False
         self._resumed = Signal()
         self._stopped = Signal()
         self._is_managed = False
@@ -259,9 +258,7 @@ class Consumer:
         for request in self._requests:
             request.prefetch = prefetch
         self._queue.prefetch.limit = prefetch
-        # On an older node, only a new stream can have a larger window.
-        self._needs_larger_window = not all(each.is_resizable() for each in self._subscriptions)
-        self._apply_pause()
+        self._queue.wake()
 
     def _start(self) -> None:
         self._is_in_use = True
@@ -286,7 +283,7 @@ class Consumer:
         self._resumed.notify()
         if self._is_in_use:
             self._start()
-        if (self.paused or self._needs_larger_window) and self._subscriptions and not self._closing:
+        if self.paused and self._subscriptions and not self._closing:
             self._suspending = self._suspending or spawn(self._suspend())
 
     async def _suspend(self) -> None:
@@ -294,7 +291,7 @@ class Consumer:
         try:
             while self.paused and not self._is_idle():
                 await asyncio.sleep(IDLE_POLL_INTERVAL_S)
-            if not (self.paused or self._needs_larger_window):
+            if not self.paused:
                 return
             self._queue.suspend()
             for subscription in self._subscriptions:
@@ -302,7 +299,6 @@ class Consumer:
             await self._leave_group(LEAVE_TIMEOUT_S)
             while self.paused:
                 await self._resumed.wait()
-            self._needs_larger_window = False
             self._queue.is_suspended = False
             self._watch([subscription.reopen() for subscription in self._subscriptions])
         finally:

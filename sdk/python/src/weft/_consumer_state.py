@@ -18,9 +18,6 @@ from .v1 import events_pb2
 FRAME_RANGES_MAX = 4096
 CLAIMS_MAX = 20_000
 # How long a delivery waits for the application before it is released to the group.
-WAIT_MAX_S = 1.0
-# A node with a fixed window replaces released deliveries at once.
-FIXED_WINDOW_WAIT_MAX_S = 10.0
 
 _RELEASE = (0, False, True, "")
 
@@ -55,7 +52,6 @@ class ConsumerState:
 
     def __init__(self, topic: str, on_sendable: Callable[[], None], on_stale: Callable[[list[Delivery]], None]) -> None:
         self.topic = topic
-        self.wait_max = WAIT_MAX_S
         self.max_deliveries = 0
         self.output_acks = OutputAcks(self._nack_rejected)
         self.late_acks = LateAcks(topic)

@@ -13,6 +13,8 @@ from ._delivery import Delivery
 from ._prefetch import Prefetch
 from ._tasks import NOTHING_RECEIVED, Signal
 
+# How long a delivery waits for the application before it returns to the group.
+WAIT_MAX_S = 1.0
 YIELD_INTERVAL_S = 0.002
 CATCH_UP_INTERVAL_S = 0.05
 # An extension passes from its timer through two tasks to the socket, one step in each turn of the event loop.
@@ -20,7 +22,7 @@ CATCH_UP_TURNS = 6
 
 
 def _release_at(delivery: Delivery) -> float:
-    return delivery._received_at + delivery._state.wait_max
+    return delivery._received_at + WAIT_MAX_S
 
 
 class DeliveryQueue:

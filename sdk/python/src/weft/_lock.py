@@ -103,8 +103,6 @@ class Lock:
     async def _try_write(self) -> bool:
         """Returns False if the key has another holder."""
         current = await self._store._look_up(self._key)
-        if not current.expires_keys:
-            raise WeftError(ErrorCode.FEATURE_LEVEL, "locks require feature level 4: upgrade the cluster")
         if not current.HasField("latest"):
             condition = events_pb2.Condition(absent=True)
         elif self._adopt(current):

@@ -37,8 +37,6 @@ class Node:
         self.address = endpoint.address
         self.config = config
         self.is_closed = False
-        # Cleared when the node turns out to run a release without gzip.
-        self.accepts_compression = True
         self.on_close: list[Callable[[], object]] = []
         self.streams = StreamMonitor()
         self._tls: TlsCredentials | None = None

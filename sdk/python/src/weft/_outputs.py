@@ -82,7 +82,6 @@ class OutputAcks:
     """
 
     def __init__(self, on_rejected: Callable[[Delivery, WeftError], None]) -> None:
-        self.is_supported = True
         self._on_rejected = on_rejected
         self._queued: deque[_PendingAck] = deque()
         self._in_flight: dict[int, list[_PendingAck]] = {}
@@ -110,9 +109,6 @@ class OutputAcks:
         self._queued.append(_PendingAck(delivery, message))
 
     def take_frames(self, next_request_id: Callable[[], int]) -> list[events_pb2.SubscribeRequest]:
-        while self._queued and not self.is_supported:
-            message = "the node does not support acks with outputs: upgrade the cluster"
-            self._reject(self._queued.popleft(), WeftError(ErrorCode.FEATURE_LEVEL, message))
         frames = []
         while self.retry_delay() == 0:
             request_id = next_request_id()

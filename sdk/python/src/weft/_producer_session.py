@@ -166,7 +166,7 @@ class ProducerSession:
         """Publishes on one stream. Always ends with an error."""
         await self.open()
         node = await self._connection.acquire()
-        compresses = self._settings.compresses and node.accepts_compression
+        compresses = self._settings.compresses
         stream = node.duplex("Events/PublishStream", events_pb2.PublishStreamResponse, compresses=compresses)
         try:
             self._open.topic_id = self._state.topic_id if self._state else 0
@@ -184,10 +184,6 @@ class ProducerSession:
             await self._read_answers(stream, state)
         except WeftError as error:
             self._connection.report(node, error)
-            # A node without gzip rejects a compressed stream as unimplemented.
-            if compresses and error.code is ErrorCode.FEATURE_LEVEL:
-                node.accepts_compression = False
-                raise WeftError(error.code, error.message, Retry.SAME) from None
             raise
         finally:
             stream.cancel()

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ._connection import Connection
-from ._consumer_state import FIXED_WINDOW_WAIT_MAX_S, WAIT_MAX_S, ConsumerState
+from ._consumer_state import ConsumerState
 from ._delivery import Delivery
 from ._delivery_queue import DeliveryQueue
 from ._errors import ErrorCode, Retry, WeftError
@@ -57,8 +57,8 @@ class Subscription:
         self._is_leaving = False
         self._is_group_paused = False
         self._failures = 0
-        # The size of the node's window, or None if the node cannot resize it.
-        self._window: int | None = None
+        # The size of the node's window.
+        self._window = 0
         self.state = ConsumerState(request.topic, self._sendable.notify, queue.on_stale)
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.last_error: WeftError | None = None
@@ -67,9 +67,6 @@ class Subscription:
     def reopen(self) -> Subscription:
         """Returns the subscription that continues this one after it has left."""
         return Subscription(self._context, self._request, self._group_id)
-
-    def is_resizable(self) -> bool:
-        return self._window is not None
 
     def leave(self, reason: str) -> None:
         """Nacks the started deliveries, releases the others, and ends `task` once the acks are confirmed."""
@@ -170,13 +167,9 @@ class Subscription:
             self._set_ack_deadline(opened.ack_deadline_ms / 1000)
             self.state.max_deliveries = opened.group.settings.max_deliveries
             self._is_group_paused = opened.group.settings.paused
-            self._window = self._request.window if opened.accepts_window else None
-            self.state.wait_max = WAIT_MAX_S if opened.accepts_window else FIXED_WINDOW_WAIT_MAX_S
+            self._window = self._request.window
             self._is_streaming = True
-            self.state.output_acks.is_supported = opened.accepts_outputs
-            # Nodes that are too old for outputs keep their subscriptions open while they are isolated.
-            if opened.accepts_outputs:
-                node.streams.consumers.add(stream.call)
+            node.streams.consumers.add(stream.call)
             if not self.opened.done():
                 self.opened.set_result(None)
             helpers = [spawn(self._write_frames(stream)), spawn(self._extend_deadlines())]
@@ -226,8 +219,7 @@ class Subscription:
         return min(spare, prefetch.limit)
 
     def _release_waiting(self, now: float) -> None:
-        # A node with a fixed window would replace the deliveries, unless the group is paused.
-        if self._is_group_paused or (self._is_halted() and self.is_resizable()):
+        if self._is_halted():
             self._remove_waiting()
             self.state.release_unstarted()
         if overdue := self._queue.remove_overdue(now):
@@ -239,7 +231,7 @@ class Subscription:
         self._release_waiting(now)
         window = self._wanted_window(now)
         frames = self.state.take_frames()
-        if self._window not in (None, window):
+        if self._window != window:
             self._window = window
             # The acks would otherwise free slots of the old window.
             frames.insert(0, events_pb2.SubscribeRequest(window=window))
