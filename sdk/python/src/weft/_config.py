@@ -12,7 +12,7 @@ from typing import Literal, TypedDict
 from ._arguments import check_options, choose, positive, to_list
 from ._connection_state import StateCallback
 from ._errors import invalid
-from ._tls import TlsSource, read_file
+from ._tls import TlsSource, read_text
 from ._token import TokenSource
 
 Compression = Literal["none", "gzip"]
@@ -104,7 +104,7 @@ class Config:
         if not token and not token_file:
             token = os.environ.get("WEFT_TOKEN")
             token_file = os.environ.get("WEFT_TOKEN_FILE")
-        read_token = partial(read_file, "token_file", os.path.abspath(token_file)) if token_file else None
+        read_token = partial(read_text, "token_file", os.path.abspath(token_file)) if token_file else None
         self.tokens = TokenSource(token, read_token)
 
     @property

@@ -28,20 +28,24 @@ class TlsCredentials(NamedTuple):
     context: ssl.SSLContext
 
 
-def read_file(name: str, path: FilePath) -> bytes:
+def read_text(name: str, path: FilePath) -> str:
+    """Reads the UTF-8 file of the option `name`, without its byte order mark."""
     try:
-        return Path(path).read_bytes()
+        return Path(path).read_text(encoding="utf-8-sig")
     except OSError as error:
         raise invalid(f"cannot read {name} {os.fspath(path)!r}: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise invalid(f"{name} {os.fspath(path)!r} is not valid UTF-8: save it as UTF-8") from None
 
 
 def _read_pem(name: str, path: Path | None) -> bytes | None:
     if not path:
         return None
-    content = read_file(name, path)
-    if b"-----BEGIN" not in content:
+    content = read_text(name, path)
+    if "-----BEGIN" not in content:
         raise invalid(f"{name} {os.fspath(path)!r} is not a PEM file")
-    return content
+    # `ssl` accepts only ASCII, but the comments of a CA bundle can have other characters.
+    return content.encode("ascii", "replace")
 
 
 def _trust_default_roots(context: ssl.SSLContext) -> None:
@@ -92,7 +96,7 @@ class TlsSource:
         context.set_alpn_protocols(["h2"])
         try:
             if pems.authority:
-                context.load_verify_locations(cadata=pems.authority.decode("ascii", "ignore"))
+                context.load_verify_locations(cadata=pems.authority.decode())
             else:
                 _trust_default_roots(context)
         except (OSError, ValueError) as error:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 import time
 from collections.abc import Callable
@@ -18,7 +17,7 @@ Metadata = tuple[tuple[str, str], ...]
 class TokenSource:
     """Provides `token`, or else the content of the file that `read_file` reads, or else no token."""
 
-    def __init__(self, token: str | None, read_file: Callable[[], bytes] | None) -> None:
+    def __init__(self, token: str | None, read_file: Callable[[], str] | None) -> None:
         self._read_file = None if token else read_file
         self.has_file = self._read_file is not None
         self._read_at = time.monotonic()
@@ -26,14 +25,14 @@ class TokenSource:
         if token:
             self._metadata = _parse(token)
         elif read_file:
-            self._metadata = _parse(_decode(read_file()))
+            self._metadata = _parse(read_file())
 
     def metadata(self, max_age: float = REREAD_INTERVAL_S) -> Metadata:
         """Returns the metadata for a new call, with the content that the file had at most `max_age` seconds ago."""
         if self._read_file and time.monotonic() - self._read_at >= max_age:
             self._read_at = time.monotonic()
             try:
-                self._metadata = _parse(_decode(self._read_file()))
+                self._metadata = _parse(self._read_file())
             except WeftError as error:
                 log.debug("keeping the previous token: %s", error)
         return self._metadata
@@ -47,11 +46,6 @@ class TokenSource:
             # A node also terminates calls in progress when their token expires, so the call may have taken effect.
             return WeftError(error.code, error.message, Retry.IF_IDEMPOTENT)
         return error
-
-
-def _decode(content: bytes) -> str:
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_utf16 else "utf-8-sig", "replace")
 
 
 def _parse(token: str) -> Metadata:
