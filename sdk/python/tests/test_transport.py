@@ -1,19 +1,20 @@
-"""The HTTP/2 transport against other implementations: the `hpack` package and grpcio's server."""
+"""The HTTP/2 transport against scripted frames and grpcio's server."""
 
 import asyncio
+import logging
 import random
 import struct
 from contextlib import asynccontextmanager, suppress
 
 import grpc
-import hpack as reference
+import hpack
 import pytest
 
 from weft import WeftError
 from weft._config import Config
 from weft._node import Node
 from weft._stream_monitor import SILENT_TICKS_MAX, StreamMonitor
-from weft._transport import hpack, http2
+from weft._transport import http2
 from weft._transport.dial import Endpoint
 from weft.v1.events_pb2 import Event
 
@@ -67,18 +68,29 @@ async def echo_node(*options):
         await server.stop(None)
 
 
-def test_header_compression_matches_the_reference():
-    generator = random.Random(7)
-    static = [(name.decode(), value.decode()) for name, value in reference.table.HeaderTable.STATIC_TABLE]
-    for round_number in range(100):
-        value = "".join(map(chr, generator.choices(range(0x900), k=generator.choice([0, 1, 60, 127, 300]))))
-        headers = [*generator.sample(static, 1), ("weft-code", value), ("x" * (120 + round_number), "y")]
-        encoder = reference.Encoder()
-        encoder.header_table_size = 0
-        assert hpack.decode(encoder.encode(headers, huffman=round_number % 4 > 0)) == dict(headers)
-        assert reference.Decoder().decode(hpack.encode(headers)) == headers
-    assert hpack._STATIC_TABLE == static
-    assert list(hpack._CODE_LENGTHS) == reference.huffman_constants.REQUEST_CODES_LENGTH[:256]
+async def test_headers_of_a_cancelled_call_still_fill_the_table():
+    connection, [cancelled, call] = await open_calls(2)
+    cancelled.end(None)
+    await asyncio.sleep(0)
+    encoder = hpack.Encoder()
+    for stream_id in (1, 3):
+        trailers = encoder.encode([("grpc-status", "5"), ("grpc-message", "no such topic")])
+        connection.data_received(frame(http2.HEADERS, http2.END_HEADERS | http2.END_STREAM, stream_id, trailers))
+    with pytest.raises(WeftError, match="no such topic"):
+        call.receive()
+
+
+async def test_token_is_neither_indexed_nor_logged(caplog):
+    caplog.set_level(logging.DEBUG)
+    connection, _ = await open_calls(0)
+    connection.data_received(frame(http2.SETTINGS, 0, 0, struct.pack(">HI", http2.HEADER_TABLE_SIZE, 0)))
+    block = connection._encode_headers([("weft-token", "weft_secret"), ("te", "trailers")])
+    assert "trailers" in caplog.text and "weft_secret" not in caplog.text
+
+    decoder = hpack.Decoder()
+    decoder.max_allowed_table_size = 0
+    _, token = decoder.decode(block)
+    assert token == ("weft-token", "weft_secret") and not token.indexable
 
 
 async def test_random_frames_only_fail_calls():
@@ -103,13 +115,13 @@ async def test_random_frames_only_fail_calls():
 
 async def test_response_may_arrive_in_any_pieces():
     connection, [call] = await open_calls(1)
-    headers = hpack.encode([(":status", "200"), ("content-type", "application/grpc")])
+    headers = hpack.Encoder().encode([(":status", "200"), ("content-type", "application/grpc")])
     response = (
         frame(http2.HEADERS, http2.PADDED | http2.PRIORITY, 1, b"\x02" + bytes(5) + headers[:7] + bytes(2))
         + frame(http2.CONTINUATION, http2.END_HEADERS, 1, headers[7:])
         + frame(http2.DATA, http2.PADDED, 1, b"\x01\0\0\0\0\x02hi\0\0\0\0")
         + frame(http2.DATA, 0, 1, b"\0\x01!")
-        + frame(http2.HEADERS, http2.END_HEADERS | http2.END_STREAM, 1, hpack.encode([("grpc-status", "0")]))
+        + frame(http2.HEADERS, http2.END_HEADERS | http2.END_STREAM, 1, hpack.Encoder().encode([("grpc-status", "0")]))
     )
     for byte in response:
         connection.data_received(bytes([byte]))
@@ -156,7 +168,7 @@ async def test_goaway_fails_only_the_calls_that_were_not_accepted():
     ("response", "message"),
     [
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "not valid HTTP/2"),
-        (frame(http2.HEADERS, 5, 1, hpack.encode([(":status", "502")])), "HTTP status 502"),
+        (frame(http2.HEADERS, 5, 1, hpack.Encoder().encode([(":status", "502")])), "HTTP status 502"),
         (frame(http2.DATA, 0, 1, b"\0\x7f\0\0\0"), "TOO_LARGE"),
     ],
 )

@@ -11,8 +11,9 @@ import struct
 from typing import cast
 from weakref import WeakSet
 
+import hpack
+
 from .._errors import ErrorCode, Retry, WeftError, unreachable
-from . import hpack
 from .call import RECEIVE_WINDOW_BYTES, Call
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
@@ -28,6 +29,8 @@ HEADER_BLOCK_BYTES_MAX = 128 << 10
 # The windows of the streams bound the memory, so that of the connection need not.
 CONNECTION_WINDOW_BYTES = 1 << 30
 STREAM_ID_MAX = 2**31 - 1
+HEADER_TABLE_BYTES_MAX = 4096
+TOKEN_HEADER = "weft-token"
 
 # The length and the type share the first field.
 _FRAME_HEADER = struct.Struct(">IBI")
@@ -88,6 +91,8 @@ class Http2Connection(asyncio.Protocol):
         self._outgoing = bytearray(PREFACE)
         self._header_block = bytearray()
         self._header_flags = 0
+        self._encoder = hpack.Encoder()
+        self._decoder = hpack.Decoder(max_header_list_size=HEADER_BLOCK_BYTES_MAX)
         self._received_bytes = 0
         self._send_window = DEFAULT_WINDOW_BYTES
         self._initial_window = DEFAULT_WINDOW_BYTES
@@ -128,7 +133,6 @@ class Http2Connection(asyncio.Protocol):
             return
         _connections.add(self)
         settings = {
-            HEADER_TABLE_SIZE: 0,
             ENABLE_PUSH: 0,
             INITIAL_WINDOW_SIZE: RECEIVE_WINDOW_BYTES,
             MAX_FRAME_SIZE: FRAME_BYTES_MAX,
@@ -164,7 +168,7 @@ class Http2Connection(asyncio.Protocol):
                 payload = bytes(memoryview(incoming)[_FRAME_HEADER.size : end])
                 del incoming[:end]
                 self._on_frame(length_and_type & 0xFF, flags, stream_id & STREAM_ID_MAX, payload)
-        except (ProtocolError, hpack.HpackError, struct.error) as error:
+        except (ProtocolError, hpack.HPACKError, struct.error) as error:
             self.close(unreachable(f"the response is not valid HTTP/2 ({error}): check the port and the TLS settings"))
 
     def _on_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
@@ -210,9 +214,13 @@ class Http2Connection(asyncio.Protocol):
             self._header_block += payload
         if len(self._header_block) > HEADER_BLOCK_BYTES_MAX:
             raise ProtocolError("the headers are too large")
-        if not (call and flags & END_HEADERS):
+        if not flags & END_HEADERS:
             return
-        call.on_headers(hpack.decode(bytes(self._header_block)))
+        # The block of a cancelled call also changes the decoder's table.
+        headers = self._decoder.decode(bytes(self._header_block))
+        if not call:
+            return
+        call.on_headers({header[0]: header[1] for header in headers})
         if self._header_flags & END_STREAM:
             error = unreachable("the call ended without a status")
             if call.has_sent_end:
@@ -230,6 +238,8 @@ class Http2Connection(asyncio.Protocol):
                 for call in self._open.values():
                     call.send_window += value - self._initial_window
                 self._initial_window = value
+            elif name == HEADER_TABLE_SIZE:
+                self._encoder.header_table_size = min(value, HEADER_TABLE_BYTES_MAX)
             elif name == MAX_FRAME_SIZE:
                 self._frame_bytes_max = min(max(value, DEFAULT_FRAME_BYTES), FRAME_BYTES_MAX)
             elif name == MAX_CONCURRENT_STREAMS:
@@ -285,11 +295,19 @@ class Http2Connection(asyncio.Protocol):
             self._open[call.stream_id] = call
             self._changed[call] = None
 
-            block = hpack.encode(call.headers)
+            block = self._encode_headers(call.headers)
             for start in range(0, len(block), self._frame_bytes_max):
                 end = start + self._frame_bytes_max
                 flags = END_HEADERS if end >= len(block) else 0
                 self._add_frame(CONTINUATION if start else HEADERS, flags, call.stream_id, block[start:end])
+
+    def _encode_headers(self, headers: list[tuple[str, str]]) -> bytes:
+        # `encode` logs its block at the debug level. `add` redacts a sensitive value, and keeps proxies from indexing it.
+        block = self._encoder.encode([header for header in headers if header[0] != TOKEN_HEADER], huffman=False)
+        for name, value in headers:
+            if name == TOKEN_HEADER:
+                block += self._encoder.add((name.encode(), value.encode()), sensitive=True)
+        return block
 
     def _serve_calls(self) -> None:
         # The call with the least to send goes first, so that acks do not wait behind a backlog of events.
