@@ -37,6 +37,14 @@ def fail_if_requested(delivery: weft.Delivery) -> None:
         raise RuntimeError(f"attempt {delivery.attempt} fails as requested")
 
 
+def ack_again(delivery: weft.Delivery, output: weft.Output) -> Json:
+    try:
+        delivery.ack(publish=output)
+    except weft.WeftError as error:
+        return format_error(error)
+    return {}
+
+
 def format_call(call: calls_pb2.QueuedCall) -> Json:
     state = calls_pb2.CallState.Name(call.state).removeprefix("CALL_STATE_")
     return {"call_id": call.id, "state": state, "data": encode(call.response.body)}
@@ -163,7 +171,10 @@ class Driver:
             if "weft-reply-to" in headers:
                 await client.reply(delivery, delivery.data)
             if topic := headers.get("output-topic"):
-                delivery.ack(publish=[weft.Output(topic, delivery.data, key=delivery.key)])
+                output = weft.Output(topic, delivery.data, key=delivery.key)
+                delivery.ack(publish=output)
+                if "ack-again" in headers:
+                    emit({"id": command["id"], "acked_again": ack_again(delivery, output)})
             emit({"id": command["id"], "finished": format_position(delivery)})
             return headers.get("result") or bytes(int(headers.get("result-bytes", 0)))
 

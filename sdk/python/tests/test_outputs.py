@@ -1,11 +1,13 @@
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from test_consumer_state import deliver, new_state
 
-from weft import Output, WeftError
+from weft import Output, WeftError, blocking
 from weft._delivery_queue import DeliveryQueue
 from weft._dispatch import WorkerPool
+from weft.testing import FakeDelivery
 from weft.v1 import errors_pb2, events_pb2
 
 
@@ -60,6 +62,20 @@ async def test_the_acks_of_two_deliveries_of_one_event_have_separate_outcomes():
     answer(state, first)
     answer(state, second, FAILED_PRECONDITION=(0, "NEVER"))
     assert await codes(acks) == [None, "FAILED_PRECONDITION"]
+
+
+@pytest.mark.parametrize("first", ["ack", "nack", "park"])
+@pytest.mark.parametrize("dropped", [{"publish": Output("invoices", "data")}, {"result": "billed"}])
+def test_a_settled_delivery_rejects_outputs_and_results(first, dropped):
+    current, stale, wrapped = deliver(new_state(), 0, 1, 2)
+    stale.stale = True
+    busy_loop = SimpleNamespace(post=lambda action: None)
+    fakes = (FakeDelivery(), FakeDelivery().as_blocking())
+    for delivery in (current, stale, blocking.Delivery(busy_loop, wrapped), *fakes):
+        getattr(delivery, first)()
+        with pytest.raises(WeftError, match="INVALID_ARGUMENT: the delivery is already settled"):
+            delivery.ack(**dropped)
+        delivery.ack()
 
 
 def test_limits_acks_and_frames():

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Generator, Iterable
 from typing import TYPE_CHECKING, Any
 
 from ._arguments import to_bytes, to_millis
-from ._errors import ErrorCode, Retry, WeftError
+from ._errors import ErrorCode, Retry, WeftError, invalid
 from ._events import StoredEvent
 from ._outputs import Output, check_outputs
 from ._tasks import resolve
@@ -31,6 +31,10 @@ def check_result(result: bytes | str) -> bytes:
         message = f"the result has {len(encoded)} bytes, but at most {RESULT_BYTES_MAX} are allowed"
         raise WeftError(ErrorCode.TOO_LARGE, message, Retry.NEVER, None, RESULT_BYTES_MAX)
     return encoded
+
+
+def already_settled() -> WeftError:
+    return invalid("the delivery is already settled: pass all outputs and the result to its first ack")
 
 
 def clean_reason(reason: object) -> str:
@@ -73,6 +77,7 @@ class Delivery(StoredEvent):
         "_confirmation",
         "_generation",
         "_handler_call",
+        "_is_answered",
         "_is_replied",
         "_is_settled",
         "_received_at",
@@ -106,6 +111,8 @@ class Delivery(StoredEvent):
         # When the application got the delivery.
         self._started_at: float | None = None
         self._is_settled = False
+        # Whether `ack`, `nack` or `park` has been called, even while the delivery was stale.
+        self._is_answered = False
         self._is_replied = False
         self._result = b""
         self._confirmation: Confirmation | None = None
@@ -119,10 +126,14 @@ class Delivery(StoredEvent):
         never otherwise. If the cluster rejects them, the event is nacked.
 
         Awaiting the return value is optional. It waits until the ack is committed, and raises WeftError if it is not.
+        Raises INVALID_ARGUMENT at once if the delivery is already settled, and outputs or a result would be dropped.
         """
+        outputs = check_outputs(publish) if publish else None
+        if self._is_answered and (outputs or result):
+            raise already_settled()
         if self._confirmation is None:
-            outputs = check_outputs(publish) if publish else None
             self._result = check_result(result) if result else b""
+            self._is_answered = True
             self._confirmation = Confirmation()
             if not self._state.ack(self, outputs):
                 message = "the delivery is stale or already settled, so the ack has no effect"
@@ -132,11 +143,13 @@ class Delivery(StoredEvent):
     def nack(self, delay: float = 0, reason: str = "") -> Awaitable[None]:
         """Has the event delivered again after `delay` seconds; 0 selects the group's backoff. Need not be awaited."""
         self._state.nack(self, to_millis("delay", delay), False, clean_reason(reason))
+        self._is_answered = True
         return NO_CONFIRMATION
 
     def park(self, reason: str = "") -> Awaitable[None]:
         """Moves the event to the group's dead-letter topic. Need not be awaited."""
         self._state.nack(self, 0, True, clean_reason(reason))
+        self._is_answered = True
         return NO_CONFIRMATION
 
     def _on_replied(self) -> None:

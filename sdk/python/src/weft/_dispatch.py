@@ -229,7 +229,7 @@ def _reject_outputs(result: object) -> None:
 def _ack_with(delivery: Delivery, result: object, may_be_large: bool) -> None:
     _reject_outputs(result)
     encoded = b""
-    if isinstance(result, (bytes, str)) and not delivery._is_settled:
+    if isinstance(result, (bytes, str)) and not delivery._is_answered:
         try:
             encoded = check_result(result)
         except (WeftError, UnicodeEncodeError) as error:

@@ -39,7 +39,7 @@ class Delivery(StoredEvent):
     Only the first of `ack`, `nack` and `park` has an effect, and none has if the delivery is stale.
     """
 
-    __slots__ = ("_inner", "_is_untouched", "_thread")
+    __slots__ = ("_inner", "_is_answered", "_is_untouched", "_thread")
 
     def __init__(self, thread: LoopThread, inner: _delivery.Delivery) -> None:
         super().__init__(inner.proto, inner.topic, inner.partition, inner.offset)
@@ -47,6 +47,8 @@ class Delivery(StoredEvent):
         self._inner = inner
         # Whether the handler has neither settled the delivery nor seen it stale, so that returning means success.
         self._is_untouched = True
+        # `_inner` learns of a settlement later, on the event loop.
+        self._is_answered = False
 
     @property
     def attempt(self) -> int:
@@ -81,9 +83,15 @@ class Delivery(StoredEvent):
         The events in `publish` are published exactly once if this ack takes effect. See `weft.Delivery.ack`.
 
         With `wait`, blocks until the ack is committed, and raises WeftError if it is not or after `timeout` seconds.
+        Raises INVALID_ARGUMENT if the delivery is already settled, and outputs or a result would be dropped.
         """
         self._is_untouched = False
-        action = partial(self._inner.ack, _delivery.check_result(result), publish=publish and check_outputs(publish))
+        outputs = check_outputs(publish) if publish else []
+        encoded = _delivery.check_result(result)
+        if (outputs or encoded) and (self._is_answered or self._inner._is_answered):
+            raise _delivery.already_settled()
+        self._is_answered = True
+        action = partial(self._inner.ack, encoded, publish=outputs)
         if wait:
             check_timeout(timeout)
             self._thread.run(lambda: within(timeout, "the ack", action()))
@@ -94,11 +102,13 @@ class Delivery(StoredEvent):
         """Has the event delivered again after `delay` seconds; 0 selects the group's backoff."""
         to_millis("delay", delay)
         self._is_untouched = False
+        self._is_answered = True
         self._thread.post(partial(self._inner.nack, delay, reason))
 
     def park(self, reason: str = "") -> None:
         """Moves the event to the group's dead-letter topic."""
         self._is_untouched = False
+        self._is_answered = True
         self._thread.post(partial(self._inner.park, reason))
 
     def _on_replied(self) -> None:
