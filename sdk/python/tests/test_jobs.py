@@ -69,6 +69,13 @@ async def test_a_fake_delivery_records_its_first_settlement():
     assert (retried.outcome, retried.delay, retried.reason, retried.attempt) == ("nacked", 1.5, "sold out", 2)
 
 
+def test_a_deletion_without_a_callback_is_dead_lettered_even_if_empty_data_decodes():
+    deletion = FakeDelivery(key="tea", type="weft.tombstone")
+    with pytest.raises(weft.WeftError):
+        weft.typed_handler(weft.ProtobufSerializer(DeliveryFrame), lambda value, delivery: None)(deletion)
+    assert deletion.outcome == "parked" and "on_delete" in deletion.reason
+
+
 async def test_a_handlers_result_replies_to_a_request_once(cluster):
     async with connect(cluster) as client:
         await client.create_topic("quotes", partitions=1)

@@ -7,13 +7,13 @@ import inspect
 import time
 from collections.abc import Awaitable, Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from . import _tracing
 from ._arguments import in_range, to_millis
-from ._delivery import NO_CONFIRMATION, Delivery, check_result, describe_failure
+from ._delivery import Delivery, check_result, describe_failure
 from ._delivery_queue import DeliveryQueue
-from ._errors import WeftError
+from ._errors import WeftError, invalid
 from ._outputs import Output
 from ._serializers import Serializer
 from ._tasks import log
@@ -47,7 +47,7 @@ def typed_handler(
     """Returns a handler that calls `handler(value, delivery)` with each event's decoded value.
 
     An event that cannot be decoded is moved to the dead-letter topic, because a retry cannot help. A key's deletion
-    has no value, and goes to `on_delete`. Without that, it is acked, unless the serializer accepts empty data.
+    has no value, and goes to `on_delete`. Without that, it is dead-lettered too.
 
         await consumer.run(weft.typed_handler(weft.ProtobufSerializer(Order), bill))
     """
@@ -61,11 +61,10 @@ def typed_handler(
         if on_delete is not None and _is_deletion(delivery):
             return on_delete(delivery)
         try:
+            if _is_deletion(delivery):
+                raise invalid("the event is a key's deletion, which has no value: pass on_delete to typed_handler")
             value = delivery.decode(serializer)
         except WeftError as error:
-            if _is_deletion(delivery):
-                # A wrapper of an `async def` handler awaits the result.
-                return cast(Result, NO_CONFIRMATION)
             delivery.park(error.message)
             # The nack of a settled delivery has no effect, but the consumer logs and counts the error.
             raise
