@@ -76,6 +76,25 @@ def test_a_deletion_without_a_callback_is_dead_lettered_even_if_empty_data_decod
     assert deletion.outcome == "parked" and "on_delete" in deletion.reason
 
 
+async def test_a_worker_survives_an_exception_that_cannot_be_printed(cluster):
+    class UnprintableError(Exception):
+        def __str__(self):
+            raise AttributeError("code")
+
+    def fail_once(delivery):
+        if delivery.attempt == 1:
+            raise UnprintableError
+
+    assert describe_failure(UnprintableError()) == "UnprintableError: <str() raised AttributeError>"
+    async with connect(cluster) as client:
+        await client.create_topic("unprintable", partitions=1)
+        async with client.consume("unprintable", "billing") as consumer:
+            running = asyncio.create_task(consumer.run(fail_once))
+            receipt = await client.publish("unprintable", "", ack="handled")
+        await running
+    assert [each.outcome for each in receipt.handled] == ["ACKED"]
+
+
 async def test_a_handlers_result_replies_to_a_request_once(cluster):
     async with connect(cluster) as client:
         await client.create_topic("quotes", partitions=1)

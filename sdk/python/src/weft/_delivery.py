@@ -45,6 +45,14 @@ def _is_library(path: str) -> bool:
     return path.startswith(_LIBRARY_PREFIXES) or not {"site-packages", "dist-packages"}.isdisjoint(path.split(os.sep))
 
 
+def text_of(error: BaseException) -> str:
+    """Returns the message of an application's exception, whose `__str__` can itself raise."""
+    try:
+        return str(error)
+    except Exception as failure:  # noqa: BLE001
+        return f"<str() raised {type(failure).__name__}>"
+
+
 def describe_failure(error: BaseException) -> str:
     """Returns a reason such as `KeyError: 'card' (billing.py:12 in charge)`.
 
@@ -57,7 +65,7 @@ def describe_failure(error: BaseException) -> str:
     if frames:
         frame, line = (in_application or frames)[-1]
         location = f" ({os.path.basename(frame.f_code.co_filename)}:{line} in {frame.f_code.co_name})"
-    text = f"{type(error).__name__}: {error}".removesuffix(": ")
+    text = f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
     # The node keeps 1,024 bytes, which must include the location.
     room = max(REASON_CHARACTERS_MAX - len(location.encode(errors="replace")), 0)
     return text.encode(errors="replace")[:room].decode(errors="ignore") + location

@@ -158,7 +158,7 @@ class _HandlerThreads:
             except BaseException as error:  # noqa: BLE001
                 # Futures reject StopIteration, and SystemExit would stop the event loop.
                 if isinstance(error, StopIteration) or not isinstance(error, Exception):
-                    error = RuntimeError(f"the handler raised {error!r}")
+                    error = RuntimeError(f"the handler raised {type(error).__name__}({_delivery.text_of(error)})")
                 self._thread.post(partial(_complete, outcome, None, error))
 
 
