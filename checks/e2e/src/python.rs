@@ -17,7 +17,7 @@ use weft_e2e::machine::{in_ci, in_target, run};
 /// The longest wait for expected output from a running client.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The modules that the programs need.
-const IMPORTS: &str = "import cloudevents, grpc, grpc_status, grpc_health, grpc_reflection, grpc_tools, gunicorn, kubernetes_validate, openapi_spec_validator, schemathesis, standardwebhooks, thrift, thriftpy2, websockets, xxhash";
+const IMPORTS: &str = "import cloudevents, grpc, grpc_status, grpc_health, grpc_reflection, grpc_tools, gunicorn, hpack, kubernetes_validate, openapi_spec_validator, schemathesis, standardwebhooks, thrift, thriftpy2, websockets, xxhash";
 
 /// A Python interpreter that has all required packages.
 pub(crate) struct Python(PathBuf);
