@@ -38,7 +38,8 @@ const (
 // Connect connects to the first node that responds. ctx bounds only this call.
 //
 // It fails with [ErrUnreachable] if no node responds within the request timeout, and at once if none succeeds
-// and one has a TLS or authentication error. Afterwards the client reconnects after any error, until it is closed.
+// and one has a TLS or authentication error. It fails with [ErrFeatureLevel] if the cluster runs below feature level 6.
+// Afterwards the client reconnects after any error, until it is closed.
 func Connect(ctx context.Context, options ...Option) (*Client, error) {
 	config, failure := newClientConfig(options)
 	if failure != nil {

@@ -1,7 +1,6 @@
 package weft
 
 import (
-	"cmp"
 	"context"
 	"net/url"
 	"slices"
@@ -11,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"weft.local/weft/weftv1"
@@ -22,6 +22,8 @@ const (
 	watchdogTick      = 250 * time.Millisecond
 	// Ticks are counted instead of elapsed time, so that a paused process does not blame the node.
 	silentTicksMax = 10
+	// featureLevelMin is the level of release 0.6.0. No earlier node can run at it, so it also proves the release.
+	featureLevelMin = 6
 )
 
 var errSilentNode = newError(ErrUnreachable, RetryIfIdempotent, "no heartbeat for %v", silentTicksMax*watchdogTick)
@@ -36,10 +38,8 @@ type connection struct {
 	// retired is closed when new calls must use another connection.
 	retired chan struct{}
 	// cancel ends the member stream.
-	cancel context.CancelFunc
-	// rejectsCompression is set once the node has turned out not to accept gzip.
-	rejectsCompression atomic.Bool
-	streams            streamMonitor
+	cancel  context.CancelFunc
+	streams streamMonitor
 }
 
 // dial connects to a node and returns its first member list.
@@ -49,10 +49,9 @@ func (m *connector) dial(dialer *hostDialer, timeout time.Duration) (*connection
 	if failure != nil {
 		return nil, nil, failure
 	}
-	var rejection atomic.Pointer[Error]
 	dialOptions, remote := dialer.attempt()
 	options := slices.Concat(dialOptions, []grpc.DialOption{
-		grpc.WithTransportCredentials(rejectionDetector{transport, &rejection}),
+		grpc.WithTransportCredentials(transport),
 		grpc.WithPerRPCCredentials(m.token),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax), grpc.MaxCallSendMsgSize(messageBytesMax)),
 		grpc.WithStaticStreamWindowSize(4 << 20),
@@ -73,12 +72,15 @@ func (m *connector) dial(dialer *hostDialer, timeout time.Duration) (*connection
 	// The previous connection may have ended because its token expired.
 	m.token.current(0)
 	first, failure := conn.watchMembers(ctx, m.config.ignoresRedirects)
+	if failure == nil {
+		failure = conn.checkRelease(ctx)
+	}
 	if !timer.Stop() {
 		failure = newError(ErrUnreachable, RetrySame, "no response within %v", timeout)
 	}
 	if failure != nil {
 		conn.close()
-		explained := *cmp.Or(rejection.Load(), failure)
+		explained := *failure
 		explained.Message = address + ": " + explained.Message
 		return nil, nil, &explained
 	}
@@ -99,11 +101,26 @@ func (c *connection) watchMembers(ctx context.Context, ignoresRedirects bool) (*
 	if err != nil {
 		return nil, explainDialError(errorFromStatus(err, stream.Trailer()))
 	}
-	if first.HeartbeatMs == 0 {
-		return nil, newError(ErrFeatureLevel, RetryNever, "the node is too old for this SDK; upgrade it")
-	}
 	c.members = stream
 	return first, nil
+}
+
+// checkRelease rejects an old cluster, which would ignore the fields that it does not know, and report success.
+func (c *connection) checkRelease(ctx context.Context) *Error {
+	var trailer metadata.MD
+	node, err := weftv1.NewClusterClient(c.channel).GetVersion(ctx, &weftv1.GetVersionRequest{}, grpc.Trailer(&trailer))
+	switch {
+	case err != nil:
+		return errorFromStatus(err, trailer)
+	case node.FeatureLevel == 0:
+		return newError(ErrUnreachable, RetrySame, "the node is starting")
+	case node.FeatureLevel < featureLevelMin:
+		return newError(ErrFeatureLevel, RetryNever,
+			"the node runs release %s at feature level %d, but this client needs level %d; "+
+				"upgrade all nodes to 0.6.0, then run `weft cluster upgrade finalize`",
+			node.Version, node.FeatureLevel, featureLevelMin)
+	}
+	return nil
 }
 
 // explainDialError marks TLS failures as not retryable. grpc-go reports them only as text.
@@ -113,8 +130,8 @@ func explainDialError(failure *Error) *Error {
 	case strings.Contains(failure.Message, "tls: "):
 		failure.Retry = RetryNever
 		failure.Message += "; check WEFT_TLS_CA, the client certificate, and that the node uses TLS"
-	// A proxy in front of the node can close a plaintext connection, or split the node's rejection across reads.
-	case strings.Contains(failure.Message, "server preface"), strings.Contains(failure.Message, "is draining"):
+	// A proxy in front of the node can close a plaintext connection.
+	case strings.Contains(failure.Message, "server preface"):
 		failure.Message += "; if the node uses TLS, set WEFT_TLS_CA or write https://"
 	}
 	return failure

@@ -1,10 +1,12 @@
 package weft
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -19,10 +21,11 @@ import (
 	"weft.local/weft/weftv1"
 )
 
-// fakeNode serves only the member stream, in memory, so that tests run on the fake clock of synctest.
+// fakeNode serves only the member stream and its version, in memory, so that tests run on the fake clock of synctest.
 type fakeNode struct {
 	weftv1.UnimplementedClusterServer
-	isOld         bool
+	// version defaults to that of a finalized 0.6.0.
+	version       *weftv1.Version
 	rejectsTokens atomic.Bool
 	members       []*weftv1.Member
 	// events takes nil to go silent, or the error that ends the stream.
@@ -36,9 +39,6 @@ func (n *fakeNode) WatchMembers(request *weftv1.WatchMembersRequest, stream grpc
 		return status.Error(codes.Unauthenticated, "the token is revoked")
 	}
 	response := &weftv1.WatchMembersResponse{Members: n.members, HeartbeatMs: request.HeartbeatMs}
-	if n.isOld {
-		response.HeartbeatMs = 0
-	}
 	for stream.Send(response) == nil {
 		response = &weftv1.WatchMembersResponse{Heartbeat: true}
 		select {
@@ -53,6 +53,10 @@ func (n *fakeNode) WatchMembers(request *weftv1.WatchMembersRequest, stream grpc
 		}
 	}
 	return nil
+}
+
+func (n *fakeNode) GetVersion(context.Context, *weftv1.GetVersionRequest) (*weftv1.Version, error) {
+	return cmp.Or(n.version, &weftv1.Version{Version: "0.6.0", FeatureLevel: 6}), nil
 }
 
 func (n *fakeNode) start(t *testing.T) {
@@ -111,12 +115,23 @@ func TestLeavesADrainingNodeWithoutCuttingItsCalls(t *testing.T) {
 	})
 }
 
-func TestSkipsOldNodes(t *testing.T) {
+func TestRejectsAClusterBelowLevel6(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": {isOld: true}, "b:1": {}}, WithServers("a:1", "b:1"))
+		old := &weftv1.Version{Version: "0.6.0", FeatureLevel: 5}
+		client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": {version: old}, "b:1": {}}, WithServers("a:1", "b:1"))
 		wantNode(t, client, "b:1")
-		_, err := connectToFakes(t, map[string]*fakeNode{"a:1": {isOld: true}}, WithServers("a:1"))
+		_, err := connectToFakes(t, map[string]*fakeNode{"a:1": {version: old}}, WithServers("a:1"))
 		wantCode(t, err, ErrFeatureLevel)
+		if !strings.Contains(err.Error(), "`weft cluster upgrade finalize`") {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestWaitsForANodeThatDoesNotKnowItsLevel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, err := connectToFakes(t, map[string]*fakeNode{"a:1": {version: &weftv1.Version{}}}, WithServers("a:1"))
+		wantCode(t, err, ErrUnreachable)
 	})
 }
 

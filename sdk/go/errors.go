@@ -198,8 +198,6 @@ func errorFromStatus(err error, trailer metadata.MD) *Error {
 	switch code := received.Code(); {
 	case code == codes.Unauthenticated:
 		result.Code = ErrUnauthenticated
-	case code == codes.PermissionDenied && strings.Contains(result.Message, "INADEQUATE_SECURITY"):
-		return tlsRequiredError()
 	case code == codes.PermissionDenied:
 		result.Code = ErrPermissionDenied
 	case code == codes.Unimplemented:

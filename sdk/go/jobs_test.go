@@ -17,11 +17,10 @@ import (
 	"weft.local/weft/weftv1"
 )
 
-// newWorker returns a scripted consumer with one handler, on a node that resizes its window.
+// newWorker returns a scripted consumer with one handler.
 func newWorker(t *testing.T) *scriptedConsumer {
 	s := newScriptedConsumer(t)
 	s.consumer.batchSize = 1
-	s.isResizable = true
 	s.window = 1
 	return s
 }

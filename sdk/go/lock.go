@@ -137,9 +137,6 @@ func (l *Lock) tryWrite(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !current.ExpiresKeys {
-		return newError(ErrFeatureLevel, RetryNever, "locks require feature level 4; upgrade the cluster")
-	}
 	locked := newError(ErrLocked, RetrySame, "key %q is locked", l.event.Key)
 	condition := absentCondition()
 	if l.adopt(current) {

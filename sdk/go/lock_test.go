@@ -13,9 +13,8 @@ import (
 
 // memoryKey is one key in memory, which never expires.
 type memoryKey struct {
-	mu       sync.Mutex
-	log      []Event
-	isLevel3 bool
+	mu  sync.Mutex
+	log []Event
 	// afterWrite runs between storing the write with an offset and returning its receipt.
 	afterWrite func(ctx context.Context, offset int) error
 }
@@ -23,7 +22,7 @@ type memoryKey struct {
 func (m *memoryKey) lookUp(ctx context.Context, _ string) (*weftv1.GetKeyResponse, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	response := &weftv1.GetKeyResponse{ExpiresKeys: !m.isLevel3}
+	response := &weftv1.GetKeyResponse{}
 	if last := len(m.log) - 1; last >= 0 && m.log[last].Type != tombstoneType {
 		response.Latest = &weftv1.StoredEvent{Offset: uint64(last), Event: m.log[last].toProto()}
 	}
@@ -137,9 +136,4 @@ func TestReleaseDeletesARenewalInFlightButNoOtherValue(t *testing.T) {
 		}
 		wantLen(t, key.log, 5)
 	})
-}
-
-func TestLockNeedsKeysThatExpire(t *testing.T) {
-	_, err := (&memoryKey{isLevel3: true}).lock(t, t.Context())
-	wantCode(t, err, ErrFeatureLevel)
 }

@@ -95,11 +95,9 @@ func (a *outputAck) finish(failure *Error) {
 // outputAckQueue batches acks with outputs, and repeats them until they have a final result. They never become plain
 // acks. It does no I/O.
 type outputAckQueue struct {
-	// isUnsupported is set if the node of the current stream does not accept outputs.
-	isUnsupported bool
-	queued        []*outputAck
-	inFlight      map[uint64][]*outputAck
-	retryAt       time.Time
+	queued   []*outputAck
+	inFlight map[uint64][]*outputAck
+	retryAt  time.Time
 	// onRejected receives each failed ack whose event is still in flight.
 	onRejected func(*Delivery, *Error)
 }
@@ -108,12 +106,6 @@ func (q *outputAckQueue) isEmpty() bool { return len(q.queued) == 0 && len(q.inF
 
 // take returns the frames to send now, and when more are due, or zero.
 func (q *outputAckQueue) take(now time.Time, lastRequestID *uint64) (frames []*weftv1.AckPublishFrame, wakeAt time.Time) {
-	if q.isUnsupported {
-		for _, ack := range q.queued {
-			q.reject(ack, newError(ErrFeatureLevel, RetryNever, "the node does not support acks with outputs; upgrade the cluster"))
-		}
-		q.queued = nil
-	}
 	for len(q.queued) > 0 && len(q.inFlight) < outputFramesInFlightMax {
 		if now.Before(q.retryAt) {
 			return frames, q.retryAt

@@ -67,14 +67,6 @@ func TestRefusalOfOutputsAfterALostStreamIsAnUnknownOutcome(t *testing.T) {
 	wantLen(t, s.framesAfter(0), 0)
 }
 
-func TestOlderNodeGetsANackInsteadOfAPlainAck(t *testing.T) {
-	s := newScriptedConsumer(t)
-	s.acks.outputs.isUnsupported = true
-	delivery := s.ackWithOutputs(1, 1)[0]
-	wantLen(t, wantLen(t, s.framesAfter(0), 1)[0].GetNack().GetRanges(), 1)
-	wantCode(t, delivery.Confirm(t.Context()), ErrFeatureLevel)
-}
-
 func TestLimitsFramesOfOutputs(t *testing.T) {
 	s := newScriptedConsumer(t)
 	s.ackWithOutputs(10, 400<<10)

@@ -12,8 +12,6 @@ const (
 	topicTurn = 100 * time.Millisecond
 	// waitMax is how long a delivery waits for the application before it is released to the group.
 	waitMax = time.Second
-	// fixedWindowWaitMax applies to a node with a fixed window, which replaces released deliveries at once.
-	fixedWindowWaitMax = 10 * time.Second
 )
 
 // prefetch decides how many deliveries a consumer requests beyond those that the application has. The number grows
@@ -120,7 +118,7 @@ func (c *Consumer) free() int {
 func (c *Consumer) demandChanged() {
 	isSaturated := c.prefetch.ahead >= c.prefetch.limit && len(c.prefetch.preferred) == 0
 	for _, s := range c.subscriptions {
-		if !isSaturated || s.isResizable && s.window != c.prefetch.limit {
+		if !isSaturated || s.window != c.prefetch.limit {
 			notify(s.wake)
 		}
 	}
@@ -144,14 +142,9 @@ func (s *subscription) wantedWindow(now time.Time) int {
 // releaseWaiting releases the deliveries that are unwanted or overdue, and returns when the next one is, or zero.
 func (s *subscription) releaseWaiting(now time.Time) (releaseAt time.Time) {
 	c := s.consumer
-	// A node with a fixed window would replace the deliveries, unless the group is paused.
-	if s.isGroupPaused || s.isResizable && s.isHalted() {
+	if s.isHalted() {
 		s.release(isUnstarted)
 		return time.Time{}
-	}
-	limit := fixedWindowWaitMax
-	if s.isResizable {
-		limit = waitMax
 	}
 
 	// Idle handlers are about to take the first deliveries, or are collecting them for their batches.
@@ -165,7 +158,7 @@ func (s *subscription) releaseWaiting(now time.Time) (releaseAt time.Time) {
 		if delivery.subscription != s {
 			continue
 		}
-		if due := delivery.receivedAt.Add(limit); now.Before(due) {
+		if due := delivery.receivedAt.Add(waitMax); now.Before(due) {
 			releaseAt = due
 			break
 		}

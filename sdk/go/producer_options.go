@@ -69,8 +69,8 @@ const (
 	CompressionGzip
 )
 
-// WithCompression trades CPU time for network traffic and disk space. Size limits apply before compression. A node
-// that does not support it receives the events uncompressed. Defaults to [CompressionNone].
+// WithCompression trades CPU time for network traffic and disk space. Size limits apply before compression.
+// Defaults to [CompressionNone].
 func WithCompression(compression Compression) ProducerOption {
 	return func(c *producerConfig) { c.compression = compression }
 }

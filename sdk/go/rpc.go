@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
@@ -79,8 +78,8 @@ type nodeStream[Response any] struct {
 	isHalfClosed bool
 }
 
-// openStream starts a streaming method, sends one request, and waits up to timeout for the first response. It
-// compresses requests only if the node accepts that. The request must enable heartbeats.
+// openStream starts a streaming method, sends one request, and waits up to timeout for the first response. The
+// request must enable heartbeats.
 func openStream[Response any](
 	ctx context.Context, c *Client, timeout time.Duration, method string, request any, compression Compression,
 ) (*nodeStream[Response], *Error) {
@@ -97,8 +96,7 @@ func openStream[Response any](
 	description := &grpc.StreamDesc{ClientStreams: method != weftv1.Ownership_WatchSlots_FullMethodName, ServerStreams: true}
 	token := c.connector.token.forCall()
 	var options []grpc.CallOption
-	isCompressed := compression == CompressionGzip && !conn.rejectsCompression.Load()
-	if isCompressed {
+	if compression == CompressionGzip {
 		options = append(options, grpc.UseCompressor(gzip.Name))
 	}
 	stream, err := conn.channel.NewStream(ctx, description, method, options...)
@@ -110,11 +108,6 @@ func openStream[Response any](
 	}
 	if !keepOpen() {
 		failure = newError(ErrUnreachable, RetrySame, "%s did not respond within %v", conn.address, timeout)
-	}
-	if isCompressed && failure != nil && failure.status.Code() == codes.Unimplemented {
-		c.config.logger.Warn("weft: node does not accept gzip; publishing uncompressed", "node", conn.address)
-		conn.rejectsCompression.Store(true)
-		failure.Retry = RetrySame
 	}
 	if failure != nil {
 		cancel()

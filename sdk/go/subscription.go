@@ -50,9 +50,8 @@ type subscription struct {
 	// maxDeliveries is the delivery limit of the group, or 0.
 	maxDeliveries uint32
 	isGroupPaused bool
-	// window is the size of the node's window. isResizable is set if the node accepts another.
-	window      int
-	isResizable bool
+	// window is the size of the node's window.
+	window int
 	// consumerID and streamsStarted identify a stream in its claims.
 	consumerID     uint64
 	streamsStarted uint32
@@ -218,7 +217,7 @@ func (s *subscription) leave() {
 func (s *subscription) nextFrames(now time.Time) (frames []*weftv1.SubscribeRequest, wakeAt time.Time, last bool) {
 	releaseAt := s.releaseWaiting(now)
 	// This frame comes first, because the acks would otherwise free slots of the old window.
-	if window := s.wantedWindow(now); s.isResizable && window != s.window {
+	if window := s.wantedWindow(now); window != s.window {
 		s.window = window
 		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Window{Window: uint32(window)}})
 	}

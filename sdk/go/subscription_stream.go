@@ -143,11 +143,8 @@ func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStre
 		s.interrupt = nil
 		s.streamsOpened++
 		s.stopAbandonTimer()
-		s.isResizable = stream.first.GetOpened().GetAcceptsWindow()
 		s.isGroupPaused = stream.first.GetOpened().GetGroup().GetSettings().GetPaused()
-		s.acks.outputs.isUnsupported = !stream.first.GetOpened().GetAcceptsOutputs()
-		// Nodes that are too old for outputs keep their subscriptions open while they are isolated.
-		stream.activity.keepsConnection.Store(!s.acks.outputs.isUnsupported)
+		stream.activity.keepsConnection.Store(true)
 		s.maxDeliveries = stream.first.GetOpened().GetGroup().GetSettings().GetMaxDeliveries()
 		s.setAckDeadline(stream.first.GetOpened().GetAckDeadlineMs())
 	}

@@ -183,7 +183,7 @@ func TestWaitingDoesNotCountTowardsTheExtensionLimit(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if nack := wantLen(t, s.sleep(fixedWindowWaitMax), 1)[0]; !nack.Release || nack.Ranges[0].First != 4 {
+		if nack := wantLen(t, s.sleep(waitMax), 1)[0]; !nack.Release || nack.Ranges[0].First != 4 {
 			t.Fatalf("got %v", nack)
 		}
 	})

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"weft.local/weft/weftv1"
 )
@@ -69,11 +68,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (*weftv1.TopicD
 // It fails with [ErrFailedPrecondition] if the topic is compacted, deduplicates or stores files.
 func (c *Client) SetPartitions(ctx context.Context, name string, count int) (*weftv1.Topic, error) {
 	request := &weftv1.ConfigureTopicRequest{Name: name, Namespace: c.config.namespace, Partitions: proto.Uint32(toUint32(count))}
-	topic, err := weftv1.NewTopicsClient(c.idempotent()).ConfigureTopic(ctx, request)
-	if err == nil && int(topic.Partitions) != count {
-		return nil, newError(ErrFeatureLevel, RetryNever, "the node cannot change the partition count; upgrade the cluster")
-	}
-	return topic, err
+	return weftv1.NewTopicsClient(c.idempotent()).ConfigureTopic(ctx, request)
 }
 
 // TruncateBound selects the events that [Client.TruncateTopic] deletes.
@@ -183,11 +178,7 @@ func (c *Client) CreateGroup(ctx context.Context, topic, group string, options .
 	for _, option := range options {
 		option(request)
 	}
-	created, err := weftv1.NewTopicsClient(c.atMostOnce()).CreateGroup(ctx, request)
-	if err == nil {
-		c.warnOfIgnoredLimits(topic, request.Settings, created)
-	}
-	return created, err
+	return weftv1.NewTopicsClient(c.atMostOnce()).CreateGroup(ctx, request)
 }
 
 // ConfigureGroup changes the given settings of a consumer group, whose consumers stay connected. It fails with
@@ -203,11 +194,7 @@ func (c *Client) widenGroup(ctx context.Context, topic, group string, options []
 
 func (c *Client) configureGroup(ctx context.Context, request *weftv1.ConfigureGroupRequest, options []GroupOption) (*weftv1.Group, error) {
 	request.Namespace, request.Settings = c.config.namespace, declaredSettings(options)
-	changed, err := weftv1.NewTopicsClient(c.idempotent()).ConfigureGroup(ctx, request)
-	if err == nil {
-		c.warnOfIgnoredLimits(request.Topic, request.Settings, changed)
-	}
-	return changed, err
+	return weftv1.NewTopicsClient(c.idempotent()).ConfigureGroup(ctx, request)
 }
 
 func declaredSettings(options []GroupOption) *weftv1.GroupSettings {
@@ -216,18 +203,6 @@ func declaredSettings(options []GroupOption) *weftv1.GroupSettings {
 		option(declared)
 	}
 	return declared.Settings
-}
-
-// warnOfIgnoredLimits reports each declared limit that a group lacks, because an older node drops unknown fields.
-func (c *Client) warnOfIgnoredLimits(topic string, declared *weftv1.GroupSettings, group *weftv1.Group) {
-	wanted, actual := declared.ProtoReflect(), group.GetSettings().ProtoReflect()
-	for _, name := range []protoreflect.Name{"max_concurrent", "rate_limit", "rate_period_ms", "fair_header"} {
-		field := wanted.Descriptor().Fields().ByName(name)
-		if wanted.Has(field) && !wanted.Get(field).Equal(actual.Get(field)) {
-			c.config.logger.Warn("weft: the group lacks a declared setting; configure it once all nodes run release 0.6 or later",
-				"topic", topic, "group", group.GetName(), "setting", name, "declared", wanted.Get(field).String(), "actual", actual.Get(field).String())
-		}
-	}
 }
 
 // DescribeGroup returns a consumer group with its progress and members, or [ErrUnknownGroup].
