@@ -1,6 +1,8 @@
 package weft
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -10,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -77,9 +80,9 @@ func (c *clientConfig) credentialsCanChange() bool {
 func (c *clientConfig) loadTLSFiles() (*tls.Config, *Error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if c.caFile != "" {
-		pem, err := os.ReadFile(c.caFile)
-		if err != nil {
-			return nil, invalidArgument("cannot read the CA file: %v", err)
+		pem, failure := readText("CA", c.caFile)
+		if failure != nil {
+			return nil, failure
 		}
 		config.RootCAs = x509.NewCertPool()
 		if !config.RootCAs.AppendCertsFromPEM(pem) {
@@ -87,13 +90,30 @@ func (c *clientConfig) loadTLSFiles() (*tls.Config, *Error) {
 		}
 	}
 	if c.certFile != "" {
-		certificate, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
+		chain, chainFailure := readText("client certificate", c.certFile)
+		key, keyFailure := readText("client key", c.keyFile)
+		if failure := cmp.Or(chainFailure, keyFailure); failure != nil {
+			return nil, failure
+		}
+		certificate, err := tls.X509KeyPair(chain, key)
 		if err != nil {
 			return nil, invalidArgument("cannot load client certificate %q with key %q: %v", c.certFile, c.keyFile, err)
 		}
 		config.Certificates = []tls.Certificate{certificate}
 	}
 	return config, nil
+}
+
+// readText returns the content of a UTF-8 file, without its byte order mark.
+func readText(kind, file string) ([]byte, *Error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, invalidArgument("cannot read the %s file: %v", kind, err)
+	}
+	if !utf8.Valid(text) {
+		return nil, invalidArgument("%s file %q is not valid UTF-8; save it as UTF-8", kind, file)
+	}
+	return bytes.TrimPrefix(text, []byte("\ufeff")), nil
 }
 
 const tokenRereadInterval = time.Second
@@ -121,11 +141,11 @@ func newTokenSource(config *clientConfig) (*tokenSource, *Error) {
 
 func (s *tokenSource) read() *Error {
 	s.readAt = time.Now()
-	text, err := os.ReadFile(s.file)
-	if err != nil {
-		return invalidArgument("cannot read the token file: %v", err)
+	text, failure := readText("token", s.file)
+	if failure != nil {
+		return failure
 	}
-	return s.set(strings.TrimPrefix(string(text), "\ufeff"))
+	return s.set(string(text))
 }
 
 func (s *tokenSource) set(token string) *Error {
