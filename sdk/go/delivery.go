@@ -23,7 +23,8 @@ const (
 )
 
 // Delivery is an event given to a consumer group. Its ack deadline is extended until it is settled with Ack, Nack or
-// Park. Only the first of these calls has an effect.
+// Park. Only the first of these calls has an effect. A later ack with outputs or a result, which would be dropped,
+// fails with [ErrInvalidArgument].
 //
 // A delivery becomes stale when the event may go to another consumer, such as after a node's crash. Its context is then
 // cancelled, and settling it fails with [ErrStaleDelivery].
@@ -75,7 +76,7 @@ func (d *Delivery) AckWithResult(result []byte) error {
 	if d.subscription == nil {
 		return d.fake.record(Settlement{Acked: true, Result: bytes.Clone(result)})
 	}
-	return d.settle(func() { d.subscription.queueAck(d, result) })
+	return d.settle(len(result) > 0, func() { d.subscription.queueAck(d, result) })
 }
 
 // oversizedResult is the cause of the error that AckWithResult has returned for one delivery.
@@ -116,6 +117,8 @@ func (d *Delivery) Confirm(ctx context.Context) error {
 
 var errStale = newError(ErrStaleDelivery, RetryNever, "the delivery is stale; the event will be delivered again")
 
+var errSettled = invalidArgument("the delivery is already settled; pass all outputs and the result to its first ack")
+
 func (d *Delivery) nack(frame *weftv1.NackFrame, reason string) error {
 	frame.Reason = strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "\ufffd")
 	if d.subscription == nil {
@@ -123,16 +126,21 @@ func (d *Delivery) nack(frame *weftv1.NackFrame, reason string) error {
 		return d.fake.record(Settlement{Nacked: !frame.Park, Parked: frame.Park, Delay: delay, Reason: frame.Reason})
 	}
 	frame.Ranges = []*weftv1.OffsetRange{d.offsetRange()}
-	return d.settle(func() { d.subscription.queueNack(frame) })
+	return d.settle(false, func() { d.subscription.queueNack(frame) })
 }
 
-// settle runs queue under the consumer's mutex if the delivery is still held.
-func (d *Delivery) settle(queue func()) error {
+// settle runs queue under the consumer's mutex if the delivery is still held. hasContent is set for an ack
+// with outputs or a result.
+func (d *Delivery) settle(hasContent bool, queue func()) error {
 	d.subscription.consumer.mu.Lock()
 	defer d.subscription.consumer.mu.Unlock()
 	switch d.state {
 	case deliveryStale:
 		return errStale
+	case deliverySettled:
+		if hasContent {
+			return errSettled
+		}
 	case deliveryHeld:
 		d.markSettled()
 		queue()

@@ -23,8 +23,12 @@ func NewFakeDelivery(event Event) (*Delivery, *Settlement) {
 
 // record keeps the first settlement. A delivery that a test has built by itself has nowhere to keep it.
 func (s *Settlement) record(settlement Settlement) error {
-	if s != nil && !s.Acked && !s.Nacked && !s.Parked {
+	switch {
+	case s == nil:
+	case !s.Acked && !s.Nacked && !s.Parked:
 		*s = settlement
+	case len(settlement.Outputs) > 0 || len(settlement.Result) > 0:
+		return errSettled
 	}
 	return nil
 }

@@ -65,7 +65,7 @@ func (d *Delivery) AckWithResultAndPublish(result []byte, outputs ...Output) err
 	if size > ackOutputBytesMax {
 		return ackTooLarge(size, ackOutputBytesMax, "bytes of outputs")
 	}
-	return d.settle(func() {
+	return d.settle(true, func() {
 		d.ack = &ackBatch{done: make(chan struct{})}
 		queue := &d.subscription.acks.outputs
 		queue.queued = append(queue.queued, &outputAck{delivery: d, message: message, bytes: size + len(result)})

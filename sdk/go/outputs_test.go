@@ -1,6 +1,7 @@
 package weft
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -65,6 +66,21 @@ func TestRefusalOfOutputsAfterALostStreamIsAnUnknownOutcome(t *testing.T) {
 	s.respond(wantLen(t, s.framesAfter(0), 1)[0], refusalAt(0, weftv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, weftv1.Retry_RETRY_NEVER))
 	wantCode(t, delivery.Confirm(t.Context()), ErrOutcomeUnknown)
 	wantLen(t, s.framesAfter(0), 0)
+}
+
+func TestASettledDeliveryRejectsOutputsAndResults(t *testing.T) {
+	for _, settle := range []func(*Delivery) error{(*Delivery).Ack, func(d *Delivery) error { return d.Park("late") }} {
+		s := newScriptedConsumer(t)
+		s.deliver("", 1, 7, 1)
+		fake, _ := NewFakeDelivery(Event{})
+		for _, delivery := range []*Delivery{s.start(1), fake} {
+			if err := errors.Join(settle(delivery), delivery.Ack()); err != nil {
+				t.Fatal(err)
+			}
+			wantCode(t, delivery.AckAndPublish(Output{Topic: "invoices"}), ErrInvalidArgument)
+			wantCode(t, delivery.AckWithResult([]byte("billed")), ErrInvalidArgument)
+		}
+	}
 }
 
 func TestLimitsFramesOfOutputs(t *testing.T) {

@@ -130,8 +130,16 @@ func (d *driver) handle(ctx context.Context, client *weft.Client, cmd *command, 
 		}
 	}
 	if topic, found := delivery.Headers["output-topic"]; found {
-		if err := delivery.AckAndPublish(weft.Output{Topic: topic, Event: weft.Event{Key: delivery.Key, Data: delivery.Data}}); err != nil {
+		output := weft.Output{Topic: topic, Event: weft.Event{Key: delivery.Key, Data: delivery.Data}}
+		if err := delivery.AckAndPublish(output); err != nil {
 			return err
+		}
+		if _, found := delivery.Headers["ack-again"]; found {
+			outcome := object{}
+			if err := delivery.AckAndPublish(output); err != nil {
+				outcome["error"] = errorObject(err)
+			}
+			d.report(cmd, "acked_again", outcome)
 		}
 	}
 	d.report(cmd, "finished", positionOf(delivery))
