@@ -166,6 +166,14 @@ func TestFakeDeliveryRecordsItsFirstSettlement(t *testing.T) {
 	}
 }
 
+func TestDeletionWithoutACallbackIsDeadLetteredEvenIfEmptyDataDecodes(t *testing.T) {
+	deletion, settled := NewFakeDelivery(Event{Key: []byte("tea"), Type: tombstoneType})
+	handler := TypedHandler(Protobuf[*weftv1.Topic](), func(context.Context, *Delivery, *weftv1.Topic) error { return nil })
+	if err := handler(t.Context(), deletion); err != nil || !settled.Parked || !strings.Contains(settled.Reason, "RouteDeletions") {
+		t.Errorf("got %+v, %v", settled, err)
+	}
+}
+
 func TestWarnsOfHandlersThatClosingCancels(t *testing.T) {
 	s := newWorker(t)
 	var logged strings.Builder

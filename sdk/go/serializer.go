@@ -73,16 +73,16 @@ func Decode[T any](serializer Serializer[T], event Event) (T, error) {
 }
 
 // TypedHandler returns a [Handler] that decodes each payload. An event that cannot be decoded is dead-lettered
-// without a call of handler, because a retry would fail again. A key's deletion has no value, so it is acked, unless
-// the serializer accepts empty data. Use [RouteDeletions] to process deletions.
+// without a call of handler, because a retry would fail again. A key's deletion has no value, so it is dead-lettered
+// too, unless [RouteDeletions] passes it to another handler.
 func TypedHandler[T any](serializer Serializer[T], handler func(ctx context.Context, delivery *Delivery, value T) error) Handler {
 	return func(ctx context.Context, delivery *Delivery) error {
 		value, err := Decode(serializer, delivery.Event)
+		if delivery.isDeletion() {
+			err = invalidArgument("the event is a key's deletion, which has no value; use RouteDeletions")
+		}
 		if err == nil {
 			return handler(ctx, delivery, value)
-		}
-		if delivery.isDeletion() {
-			return nil
 		}
 		if subscription := delivery.subscription; subscription != nil {
 			subscription.consumer.client.config.logger.Warn("weft: dead-lettering an event", append(delivery.logAttributes(), "error", err)...)
