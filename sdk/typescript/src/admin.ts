@@ -87,9 +87,7 @@ export class TopicAdmin {
         const partitions = checkInteger("count", count, 1, 1024);
         const request = { name, namespace: this.connection.settings.namespace, partitions };
         const limits = { ...options, idempotent: true };
-        const topic = await unary(this.connection, pb.Topics.method.configureTopic, request, limits);
-        if (topic.partitions === count) return topic;
-        throw new WeftError("FEATURE_LEVEL", "the node cannot change the partition count; upgrade the cluster");
+        return unary(this.connection, pb.Topics.method.configureTopic, request, limits);
     }
 
     /**
@@ -135,8 +133,7 @@ export class GroupAdmin {
         };
         const callOptions = { signal, timeoutMs, idempotent: ifNotExists };
         try {
-            const created = await unary(this.connection, pb.Topics.method.createGroup, request, callOptions);
-            return this.warnOfIgnoredLimits(topic, options, created);
+            return await unary(this.connection, pb.Topics.method.createGroup, request, callOptions);
         } catch (error) {
             if (!ifNotExists || !hasCode(error, "FAILED_PRECONDITION")) throw error;
             const existing = await this.describe(topic, group, callOptions).catch(() => undefined);
@@ -151,8 +148,7 @@ export class GroupAdmin {
         const { signal, timeoutMs, ...settings } = options;
         const request = { topic, group, namespace: this.connection.settings.namespace, settings };
         const limits = { signal, timeoutMs, idempotent: true };
-        const changed = await unary(this.connection, pb.Topics.method.configureGroup, request, limits);
-        return this.warnOfIgnoredLimits(topic, options, changed);
+        return unary(this.connection, pb.Topics.method.configureGroup, request, limits);
     }
 
     /** Returns a consumer group with its progress and members. */
@@ -167,7 +163,7 @@ export class GroupAdmin {
         await unary(this.connection, pb.Topics.method.deleteGroup, request, options);
     }
 
-    /** Reports each declared limit that the group lacks, because it existed or the node is too old. */
+    /** Reports each declared limit that an existing group lacks. */
     private warnOfIgnoredLimits(topic: string, declared: GroupSettingsOptions, group: pb.Group): pb.Group {
         for (const name of LIMITS) {
             const wanted = declared[name];
@@ -175,7 +171,7 @@ export class GroupAdmin {
             if (wanted === undefined || wanted === actual) continue;
             this.connection.warnOnce(
                 `group ${group.name} of topic ${topic} has ${name} ${JSON.stringify(actual)}, not the declared ` +
-                    `${JSON.stringify(wanted)}; configure the group once all nodes run release 0.6 or later`,
+                    `${JSON.stringify(wanted)}; change it with groups.configure`,
             );
         }
         return group;

@@ -32,7 +32,8 @@ import { FailoverChannel } from "./services/channel.js";
 import { type RegisterOptions, Registration } from "./services/registration.js";
 
 /**
- * Connects to the first node that responds. Rejects with `UNREACHABLE` if none does within the timeout.
+ * Connects to the first node that responds. Rejects with `UNREACHABLE` if none does within the timeout, and with
+ * `FEATURE_LEVEL` if the cluster runs below feature level 6.
  *
  * @example
  * const client = await connect("10.0.0.1:7400,10.0.0.2:7400");

@@ -114,9 +114,6 @@ export class Lock {
     /** Returns false if the key has another holder. */
     private async tryWrite(signal: AbortSignal): Promise<boolean> {
         const current = await this.key.lookUp({ signal });
-        if (!current.expiresKeys) {
-            throw new WeftError("FEATURE_LEVEL", "locks require feature level 4; upgrade the cluster");
-        }
         if (current.latest && !this.adopt(current)) return false;
         try {
             this.sentAt = await this.write(current.latest ? { ifOffset: this.offset } : { ifAbsent: true }, signal);

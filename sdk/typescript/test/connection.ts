@@ -39,11 +39,13 @@ test("a TLS handshake that never completes does not keep the process running", a
     assert.equal(stdout, "UNREACHABLE\n");
 });
 
-test("an older node is skipped, and a cluster of older nodes is rejected", async (context) => {
+test("a cluster below level 6 is rejected, and a node that does not know its level is skipped", async (context) => {
     const older = await FakeNode.start(context);
     const newer = await FakeNode.start(context);
-    older.heartbeatMs = 0;
-    await assert.rejects(older.connect(context), { code: "FEATURE_LEVEL" });
+    older.featureLevel = 5;
+    await assert.rejects(older.connect(context), { code: "FEATURE_LEVEL", message: /level 5.*upgrade finalize/ });
+    older.featureLevel = 0;
+    await assert.rejects(older.connect(context, { timeoutMs: 500 }), { code: "UNREACHABLE" });
     const client = await older.connect(context, { servers: [older.address, newer.address] });
     assert.equal(client.channel().getTarget(), newer.address);
 });

@@ -64,8 +64,7 @@ export class ScriptedCall<Input extends DescMessage, Output extends DescMessage>
 
 export class FakeNode {
     address = "";
-    /** The `heartbeat_ms` of member responses; 0 imitates an older release. */
-    heartbeatMs = 500;
+    featureLevel = 6;
     isSilent = false;
     /** Rejects member watches with this token. */
     revokedToken: string | undefined;
@@ -82,10 +81,13 @@ export class FakeNode {
             node.memberWatch = call;
             const token = String(call.stream.metadata.get("weft-token"));
             if (token === node.revokedToken) return call.fail("UNAUTHENTICATED", "NEVER");
-            call.write({ heartbeatMs: node.heartbeatMs, members });
+            call.write({ members });
             const timer = setInterval(() => node.isSilent || call.write({ heartbeat: true }), 100).unref();
             call.stream.on("close", () => clearInterval(timer));
         });
+        node.handle(pb.Cluster.method.getVersion, (call) =>
+            call.respond({ version: "0.6.0", featureLevel: node.featureLevel }),
+        );
         node.handle(pb.Events.method.openProducer, (call) => call.respond({ producerId: ++node.producers }));
         const { publishStream, subscribe } = pb.Events.method;
         const { registerInstance, renewInstance, deregisterInstance } = pb.Services.method;
@@ -138,8 +140,12 @@ export class FakeNode {
     }
 }
 
-/** Opens the next subscription of a consumer or an observer. */
-export async function acceptSubscriber(node: FakeNode, offsets: Record<number, bigint> = {}, opened: object = {}) {
+/** Opens the next subscription of a consumer or an observer. Its `window` frames are skipped without `showsWindows`. */
+export async function acceptSubscriber(
+    node: FakeNode,
+    offsets: Record<number, bigint> = {},
+    { showsWindows, ...opened }: Record<string, unknown> = {},
+) {
     const call = await node.accept(pb.Events.method.subscribe);
     const { frame } = await call.read();
     assert.ok(frame.case === "open");
@@ -153,9 +159,13 @@ export async function acceptSubscriber(node: FakeNode, offsets: Record<number, b
         });
         call.write({ frame: { case: "deliveries", value: { deliveries } } });
     };
+    const readFrame = async (): Promise<pb.SubscribeRequest["frame"]> => {
+        const { frame } = await call.read();
+        return frame.case === "window" && !showsWindows ? readFrame() : frame;
+    };
     /** Reads a frame, confirms it if it is an ack, and describes it as `KIND FIRST-LAST@EPOCH.DISPATCH ...`. */
     const read = async (confirms = true) => {
-        const { frame } = await call.read();
+        const frame = await readFrame();
         if (frame.case === "window") return `window ${frame.value}`;
         assert.ok(frame.case === "ack" || frame.case === "nack" || frame.case === "extend");
         if (frame.case === "ack" && confirms)
@@ -164,7 +174,7 @@ export async function acceptSubscriber(node: FakeNode, offsets: Record<number, b
             frame.case !== "nack" ? frame.case : frame.value.release ? "release" : `nack(${frame.value.reason})`;
         return [kind, ...frame.value.ranges.map((r) => `${r.first}-${r.last}@${r.epoch}.${r.dispatch}`)].join(" ");
     };
-    return { call, open: frame.value, deliver, read };
+    return { call, open: frame.value, deliver, read, readFrame };
 }
 
 /** A handler that reports each delivery, and returns when the test finishes it. */

@@ -14,7 +14,7 @@ import { WireReader } from "#internal/wire/primitives";
 
 import { acceptSubscriber, controlledHandler, FakeNode } from "./fake-node.js";
 
-const RESIZABLE = { acceptsWindow: true };
+const WITH_WINDOWS = { showsWindows: true };
 
 test("about 100 ms of work is prefetched, and a topic whose deliveries were released is asked first", () => {
     for (const [elapsedMs, low, high] of [
@@ -68,7 +68,7 @@ test("a fast job grows the window, and a slow one shrinks it and releases what w
     context.mock.method(performance, "now", () => now);
     const { handler, next } = controlledHandler();
     void client.consume("orders", { group: "billing" }, handler);
-    const stream = await acceptSubscriber(node, {}, RESIZABLE);
+    const stream = await acceptSubscriber(node, {}, WITH_WINDOWS);
     assert.equal(stream.open.window, 1);
     stream.deliver(["a", "b", "c"]);
     (await next()).finish();
@@ -86,7 +86,7 @@ test("a paused group starts no waiting delivery", async (context) => {
     const client = await node.connect(context);
     const { handler, next } = controlledHandler();
     void client.consume("orders", { group: "billing" }, handler);
-    const stream = await acceptSubscriber(node, {}, RESIZABLE);
+    const stream = await acceptSubscriber(node, {}, WITH_WINDOWS);
     stream.deliver(["a"]);
     const running = await next();
     const group = { ackDeadlineMs: 1e6, settings: { paused: true } };
@@ -168,7 +168,7 @@ for (const [library, prelude] of [
         const worker = spawn(process.execPath, ["--input-type=module", "--eval", program]);
         context.after(() => worker.kill("SIGKILL"));
         const exited = once(worker, "exit");
-        const stream = await acceptSubscriber(node, {}, RESIZABLE);
+        const stream = await acceptSubscriber(node, {}, WITH_WINDOWS);
         stream.deliver(["a"]);
         assert.equal(await stream.read(), "window 0");
         worker.stdin.write("finish");

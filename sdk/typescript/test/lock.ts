@@ -15,7 +15,6 @@ type InternalLock = Lock & { acquire(waits: boolean, limits: object): Promise<bo
 /** One key in memory. Its log has the headers of each value, and undefined for a deletion. */
 class MemoryKey implements LockedKey {
     name = "leader";
-    expiresKeys = true;
     losesReceipt = false;
     readonly log: PutOptions["headers"][] = [];
     readonly closing = new AbortController();
@@ -28,7 +27,7 @@ class MemoryKey implements LockedKey {
     async lookUp(): Promise<pb.GetKeyResponse> {
         const headers = this.log.at(-1);
         const latest = headers && { offset: BigInt(this.log.length - 1), event: { headers } };
-        return create(pb.GetKeyResponseSchema, { expiresKeys: this.expiresKeys, latest });
+        return create(pb.GetKeyResponseSchema, { latest });
     }
 
     async put(_: string, { headers, ifAbsent, ifOffset }: PutOptions): Promise<bigint> {
@@ -70,8 +69,6 @@ test("a lock ends with its client, and needs keys that expire", async () => {
     await lock.acquire(true, {});
     key.closing.abort();
     assert.deepEqual([lock.isHeld, lock.signal.aborted], [false, true]);
-    key.expiresKeys = false;
-    await assert.rejects(key.newLock().acquire(true, {}), { code: "FEATURE_LEVEL" });
 });
 
 test("a watch resumes with the state of its first stream, and fails after a missed deletion", async (context) => {

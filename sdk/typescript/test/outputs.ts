@@ -9,10 +9,10 @@ import { acceptSubscriber, FakeNode } from "./fake-node.js";
 type Stream = Awaited<ReturnType<typeof acceptSubscriber>>;
 
 /** Acks `count` deliveries with an output each, and returns the error codes of their confirmations. */
-async function ackWithOutputs(context: TestContext, count: number, acceptsOutputs = true) {
+async function ackWithOutputs(context: TestContext, count: number) {
     const node = await FakeNode.start(context);
     const consumer = (await node.connect(context)).consume("orders", { group: "billing" });
-    const stream = await acceptSubscriber(node, {}, { acceptsOutputs });
+    const stream = await acceptSubscriber(node);
     stream.deliver(Array.from({ length: count }, String));
     const deliveries: Delivery[] = [];
     while (deliveries.length < count) deliveries.push((await consumer.receive())!);
@@ -25,8 +25,11 @@ async function ackWithOutputs(context: TestContext, count: number, acceptsOutput
 }
 
 /** Reads a frame of acks with outputs, refuses those with an error, and returns the offsets. */
-async function respond({ call }: Stream, errors: Record<number, [pb.ErrorCode, pb.Retry]> = {}): Promise<number[]> {
-    const { frame } = await call.read();
+async function respond(
+    { call, readFrame }: Stream,
+    errors: Record<number, [pb.ErrorCode, pb.Retry]> = {},
+): Promise<number[]> {
+    const frame = await readFrame();
     assert.ok(frame.case === "ackPublish");
     assert.ok(frame.value.acks.every(({ outputs }) => outputs[0]?.topic === "invoices"));
     const refused = Object.entries(errors).map(([offset, [code, retry]]) => {
@@ -55,16 +58,9 @@ test("a refusal of outputs after a lost stream is an unknown outcome", async (co
     const { node, consumer, stream, codes } = await ackWithOutputs(context, 1);
     await stream.call.read();
     stream.call.fail("NO_OWNER", "SAME");
-    const next = await acceptSubscriber(node, {}, { acceptsOutputs: true });
+    const next = await acceptSubscriber(node);
     await respond(next, { 0: [pb.ErrorCode.FAILED_PRECONDITION, pb.Retry.NEVER] });
     assert.deepEqual(await codes, ["OUTCOME_UNKNOWN"]);
-    await consumer.close();
-});
-
-test("a node without outputs gets a nack instead of a plain ack", async (context) => {
-    const { consumer, stream, codes } = await ackWithOutputs(context, 1, false);
-    assert.match(await stream.read(), /^nack\(outputs were rejected/);
-    assert.deepEqual(await codes, ["FEATURE_LEVEL"]);
     await consumer.close();
 });
 
@@ -79,7 +75,7 @@ test("the acks of two deliveries of one event have separate outcomes", async (co
 
     // Both acks are resent together.
     stream.call.fail("NO_OWNER", "SAME");
-    const next = await acceptSubscriber(node, {}, { acceptsOutputs: true });
+    const next = await acceptSubscriber(node);
     assert.deepEqual(await respond(next), [0]);
     await respond(next, { 0: [pb.ErrorCode.FAILED_PRECONDITION, pb.Retry.NEVER] });
     assert.deepEqual([await codes, await secondCode], [[undefined], "OUTCOME_UNKNOWN"]);

@@ -28,18 +28,6 @@ async function acceptProducer(node: FakeNode) {
     return { call, open: frame.value, readBatch, commit, reject };
 }
 
-test("a producer stops compressing for a node that rejects it", async (context) => {
-    const node = await FakeNode.start(context);
-    const client = await node.connect(context, { compression: "gzip" });
-    const published = client.publish("orders", "a");
-    const compressed = await node.accept(pb.Events.method.publishStream);
-    compressed.fail("FEATURE_LEVEL", "NEVER");
-    const stream = await acceptProducer(node);
-    assert.notEqual(stream.call.stream.getPeer(), compressed.stream.getPeer());
-    stream.commit(await stream.readBatch(), 4n);
-    assert.equal((await published).offset, 4n);
-});
-
 test("rejected and oversized events fail alone, and the others get consecutive offsets", async (context) => {
     const node = await FakeNode.start(context);
     const client = await node.connect(context);

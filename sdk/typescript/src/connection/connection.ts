@@ -9,6 +9,7 @@ import { tryParseAddress } from "./address.js";
 import { type Endpoint, proxyVariable, resolveEndpoints, shuffled } from "./endpoints.js";
 import { NodeChannel } from "./node.js";
 import type { ConnectionSettings, ConnectionState } from "./options.js";
+import { checkRelease } from "./release.js";
 import { ZonePreference } from "./zone.js";
 
 const HEARTBEAT_MS = 500;
@@ -192,7 +193,7 @@ export class Connection {
         const { address } = endpoint;
         const node = new NodeChannel(endpoint, this.settings);
         this.channels.add(node);
-        let wasConnected = false;
+        let phase = "waiting" as "waiting" | "checking" | "connected" | "ended";
         let ticksLeft = connectTicks;
 
         const onRedirect = this.settings.ignoreRedirects ? pb.OnRedirect.STAY : pb.OnRedirect.FOLLOW;
@@ -203,19 +204,23 @@ export class Connection {
             ticksLeft = SILENT_TICKS_MAX;
             if (!response.heartbeat) this.learn(response.members);
             if (this.zone.shouldLeave(address)) throw connectionLost(OTHER_ZONE);
-            if (wasConnected) return;
-            if (response.heartbeatMs === 0) {
-                throw new WeftError("FEATURE_LEVEL", `node ${address} is too old for this SDK; upgrade the cluster`);
-            }
-            wasConnected = true;
-            this.abandonCurrent = (error) => call.cancel(error);
-            this.adopt(node);
+            if (phase !== "waiting") return;
+            phase = "checking";
+            void checkRelease(node, connectTicks * TICK_MS).then((rejection) => {
+                if (phase === "ended" || this.failure) return;
+                if (rejection) return call.cancel(rejection);
+                phase = "connected";
+                this.abandonCurrent = (error) => call.cancel(error);
+                this.adopt(node);
+            });
         });
         const watchdog = setInterval(() => {
             if (--ticksLeft <= 0) call.cancel(connectionLost("the node does not respond"));
         }, TICK_MS);
 
         const error = (await call.ended) ?? connectionLost("the node closed the connection");
+        const wasConnected = phase === "connected";
+        phase = "ended";
         clearInterval(watchdog);
         const redirect = call.trailers?.get("weft-redirect")[0]?.toString().split(",");
         if (redirect) this.learn(redirect.map((clientAddress) => create(pb.MemberSchema, { clientAddress })));

@@ -65,8 +65,6 @@ export class NodeChannel {
     readonly address: string;
     readonly grpc: GrpcClient;
     readonly calls = new Set<{ cancel(error: WeftError): void; activity?: CallActivity }>();
-    /** Cleared when the node turns out to run a release without gzip. */
-    acceptsCompression = true;
     /** grpc-js compresses all calls of a channel or none, so compressed calls have a channel of their own. */
     private compressingGrpc: GrpcClient | undefined;
     private readonly sockets = sharedController();

@@ -295,11 +295,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         if (this.runner) throw invalidArgument("the consumer already has a handler; create another consumer");
         this.runner = runner;
         const prefetch = Math.min(runner.maxEvents * this.concurrency, PREFETCH_MAX);
-        if (prefetch > this.settings.prefetch) {
-            this.settings.prefetch = this.prefetch.limit = prefetch;
-            // On an older node, only a new stream can have a larger window.
-            if (!this.subscriptions.every((subscription) => subscription.isResizable)) void this.suspend();
-        }
+        if (prefetch > this.settings.prefetch) this.settings.prefetch = this.prefetch.limit = prefetch;
         if (!this.isClosing) addWorker(this.worker);
         this.dispatch();
         return this.finish();

@@ -71,7 +71,6 @@ interface PendingAck extends OutputAck {
 /** Batches acks with outputs, and repeats them until they have a final result. They never become plain acks. */
 export class OutputAcks {
     /** Whether the node of the current stream accepts outputs. */
-    isSupported = true;
     private queued: PendingAck[] = [];
     private readonly inFlight = new Map<bigint, PendingAck[]>();
     private retryAt = 0;
@@ -98,10 +97,6 @@ export class OutputAcks {
     }
 
     takeFrames(nextRequestId: () => bigint): RequestFrame[] {
-        for (const ack of this.isSupported ? [] : this.queued.splice(0)) {
-            const message = "the node does not support acks with outputs; upgrade the cluster";
-            this.reject(ack, new WeftError("FEATURE_LEVEL", message));
-        }
         const frames: RequestFrame[] = [];
         while (this.delayMs === 0) {
             const requestId = nextRequestId();

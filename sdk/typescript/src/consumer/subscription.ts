@@ -26,8 +26,6 @@ const REASON_LENGTH_MAX = 1024;
 const LEAVE_MS = 5000;
 /** How long a delivery waits for the application before it is released to the group. */
 const WAIT_MS_MAX = 1000;
-/** A node with a fixed window replaces released deliveries at once. */
-const FIXED_WINDOW_WAIT_MS_MAX = 10_000;
 /** How long a node keeps the deliveries of a consumer that has no stream. */
 const CLAIM_TIMEOUT_MS = 10_000;
 const CLAIMS_MAX = 20_000;
@@ -87,8 +85,6 @@ export class Subscription implements DeliverySource {
     private unsentNacks: Nack[] = [];
     private isGroupPaused = false;
     private window = 0;
-    /** Whether the node of the latest stream accepts `window` frames. */
-    isResizable = false;
 
     constructor(
         private readonly connection: Connection,
@@ -116,9 +112,8 @@ export class Subscription implements DeliverySource {
         const spare = this.spare();
         if (!this.isOpen) return;
         const window = this.windowFor(spare);
-        if (this.isResizable && window !== this.window) this.send({ case: "window", value: (this.window = window) });
-        // A node with a fixed window would replace the deliveries, unless the group is paused.
-        if (spare === undefined && (this.isResizable || this.isGroupPaused)) this.release(this.unstarted());
+        if (window !== this.window) this.send({ case: "window", value: (this.window = window) });
+        if (spare === undefined) this.release(this.unstarted());
     }
 
     /** Returns deliveries that the application has not seen to the group, without counting a failure. */
@@ -264,14 +259,11 @@ export class Subscription implements DeliverySource {
         if (frame.case === "opened") {
             onOpened();
             this.isOpen = true;
-            this.isResizable = frame.value.acceptsWindow;
             this.isGroupPaused = frame.value.group?.settings?.paused ?? false;
             frame.value.warnings.forEach(this.connection.warnOnce);
             clearTimeout(this.abandonTimer);
             this.abandonTimer = undefined;
-            this.outputAcks.isSupported = frame.value.acceptsOutputs;
-            // Nodes that are too old for outputs keep their subscriptions open while they are isolated.
-            if (this.call) this.call.activity.keepsConnection = frame.value.acceptsOutputs;
+            if (this.call) this.call.activity.keepsConnection = true;
             this.topicId = frame.value.topic?.id ?? 0;
             this.maxDeliveries = frame.value.group?.settings?.maxDeliveries ?? 0;
             this.scheduleExtensions(frame.value.ackDeadlineMs);
@@ -300,7 +292,7 @@ export class Subscription implements DeliverySource {
         if (earlier) this.discard(earlier);
         delivery.topic = this.topic;
         delivery.receivedAt = now;
-        delivery.releaseAt = now + (this.isResizable ? WAIT_MS_MAX : FIXED_WINDOW_WAIT_MS_MAX);
+        delivery.releaseAt = now + WAIT_MS_MAX;
         held.set(delivery.offset, delivery);
         const lateAck = this.lateAcks.take(delivery);
         if (lateAck) this.ack(delivery, lateAck);

@@ -57,7 +57,6 @@ export class ProducerSession {
     private nextRequestId = 1;
     private call: NodeCall | undefined;
     /** The node of the current stream, if that stream is compressed. */
-    private compressingNode: NodeChannel | undefined;
     private isOpen = false;
     private isSendScheduled = false;
     private lastError: WeftError | undefined;
@@ -145,7 +144,7 @@ export class ProducerSession {
                     this.onTopic(topic);
                 }),
             onLost: (error) => this.onStreamLost(error),
-            isTransient: (error) => error.retry !== "NEVER" || this.fallBackToUncompressed(error),
+            isTransient: (error) => error.retry !== "NEVER",
         });
         if (error) this.abort(error);
     }
@@ -171,8 +170,7 @@ export class ProducerSession {
             producerEpoch: identity.producerEpoch,
         };
         const open = encode(pb.PublishStreamRequestSchema, { frame: { case: "open", value } });
-        const compresses = this.settings.compresses && node.acceptsCompression;
-        this.compressingNode = compresses ? node : undefined;
+        const { compresses } = this.settings;
         const onMessage = (message: Buffer) => {
             const { opened, answers } = fromBinary(pb.PublishStreamResponseSchema, message);
             if (opened?.topic) onTopic(opened.topic);
@@ -180,13 +178,6 @@ export class ProducerSession {
             if (this.endReason && this.inFlight.size === 0) this.abort(this.endReason);
         };
         return (this.call = node.start(pb.Events.method.publishStream, open, onMessage, { compresses }));
-    }
-
-    /** A node without gzip rejects a compressed stream as unimplemented. Returns whether `error` can mean that. */
-    private fallBackToUncompressed(error: WeftError): boolean {
-        if (error.code !== "FEATURE_LEVEL" || !this.compressingNode) return false;
-        this.compressingNode.acceptsCompression = false;
-        return true;
     }
 
     private onTopic(topic: pb.Topic): void {
