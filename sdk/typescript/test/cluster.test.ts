@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { copyFileSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import * as net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -17,7 +17,6 @@ import { Balance, Services, TicketState, TopicSchema } from "weft-mesh-sdk/proto
 import { type DevCluster, startDevCluster } from "weft-mesh-sdk/testing";
 
 import { Deferred, ignore } from "#internal/async";
-import { resolveOptions } from "#internal/connection/options";
 import { TlsSource } from "#internal/connection/tls";
 
 let cluster: DevCluster;
@@ -77,14 +76,15 @@ test("a compressing producer publishes protobuf messages", async () => {
     assert.deepEqual([event?.contentType, event?.decode(topics)], ["application/protobuf", topic]);
 });
 
-test("a token file may have a byte order mark", (context) => {
-    const directory = mkdtempSync(join(tmpdir(), "weft-token-"));
+test("a PEM file may have a byte order mark and CRLF, but must be UTF-8", async (context) => {
+    const directory = mkdtempSync(join(tmpdir(), "weft-pem-"));
     context.after(() => rmSync(directory, { recursive: true }));
-    const tokenFile = join(directory, "token");
-    for (const encoding of ["utf8", "utf16le"] as const) {
-        writeFileSync(tokenFile, "\ufeffweft_secret\r\n", encoding);
-        assert.equal(resolveOptions({ tokenFile }, {}).tokens.current(), "weft_secret");
-    }
+    const ca = join(directory, "ca.pem");
+    const text = `\ufeff${readFileSync(cluster.options.tls?.ca as string, "utf8").replaceAll("\n", "\r\n")}`;
+    writeFileSync(ca, text);
+    await (await cluster.connect({ tls: { ca } })).close();
+    writeFileSync(ca, text, "utf16le");
+    await assert.rejects(cluster.connect({ tls: { ca } }), { message: /tls.ca is not valid UTF-8/ });
 });
 
 test("mistaken arguments are rejected instead of ignored", async () => {

@@ -145,11 +145,8 @@ for (const rejected of ["stream", "batch"]) {
 
 test("whitespace and a byte order mark in a token file are ignored", LIMITS, async (context) => {
     const node = await FakeNode.start(context);
-    const text = "\ufeff weft_first\r\n";
-    for (const content of [Buffer.from(text), Buffer.from(text, "utf16le"), Buffer.from(text, "utf16le").swap16()]) {
-        await node.connect(context, { tokenFile: createTokenFile(context, content) });
-        assert.equal(tokenOf(node.memberWatch), "weft_first");
-    }
+    await node.connect(context, { tokenFile: createTokenFile(context, "\ufeff weft_first\r\n") });
+    assert.equal(tokenOf(node.memberWatch), "weft_first");
 });
 
 test("connecting with an unusable token file reports its path, but not its content", LIMITS, async (context) => {
@@ -158,6 +155,7 @@ test("connecting with an unusable token file reports its path, but not its conte
         "cannot be read": `${createTokenFile(context)}.missing`,
         "is empty": createTokenFile(context, "\n"),
         "is invalid": createTokenFile(context, "secret"),
+        "is not valid UTF-8": createTokenFile(context, Buffer.from("\ufeffweft_secret", "utf16le")),
     };
     for (const [problem, tokenFile] of Object.entries(files)) {
         await assert.rejects(node.connect(context, { tokenFile }), (error: Error & { code: string }) => {

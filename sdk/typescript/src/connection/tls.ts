@@ -1,10 +1,10 @@
-import { readFileSync } from "node:fs";
 import { checkServerIdentity, createSecureContext } from "node:tls";
 import { isDeepStrictEqual } from "node:util";
 
 import { type ChannelCredentials, credentials } from "@grpc/grpc-js";
 
 import { invalidArgument, messageOf } from "../errors.js";
+import { readTextFile } from "./text-file.js";
 
 /** TLS files, each as a path or as PEM bytes. Paths are read again for each connection, so renewals take effect. */
 export interface TlsOptions {
@@ -85,17 +85,9 @@ function readPems({ ca, cert, key }: TlsOptions): PemSet {
 function readPem(name: string, source: string | Uint8Array | undefined): Buffer | undefined {
     if (!source) return undefined;
     const isPath = typeof source === "string" && !source.includes("-----BEGIN");
-    const pem = isPath ? readFile(name, source) : Buffer.from(source);
+    const pem = Buffer.from(isPath ? readTextFile(name, source) : source);
     if (!pem.includes("-----BEGIN")) throw invalidArgument(`${name} is not in PEM format; pass a PEM file`);
     // Node.js ignores a truncated CA certificate.
     if (pem.lastIndexOf("-----END") < pem.lastIndexOf("-----BEGIN")) throw invalidArgument(`${name} is truncated`);
     return pem;
-}
-
-function readFile(name: string, path: string): Buffer {
-    try {
-        return readFileSync(path);
-    } catch (error) {
-        throw invalidArgument(`${name} cannot be read: ${messageOf(error)}`);
-    }
 }

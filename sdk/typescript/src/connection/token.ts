@@ -1,6 +1,5 @@
-import { readFileSync } from "node:fs";
-
 import { invalidArgument, messageOf, WeftError } from "../errors.js";
+import { readTextFile } from "./text-file.js";
 
 const REREAD_INTERVAL_MS = 1000;
 /** How long a missing, empty or invalid file is assumed to be in the middle of a rotation. */
@@ -62,25 +61,11 @@ export class TokenSource {
 }
 
 function readToken(path: string): string {
-    let content: Buffer;
-    try {
-        content = readFileSync(path);
-    } catch (error) {
-        const remedy = "check tokenFile or WEFT_TOKEN_FILE";
-        throw invalidArgument(`the token file ${path} cannot be read (${messageOf(error)}); ${remedy}`);
-    }
-    return parseToken(`the token file ${path}`, decode(content));
-}
-
-/** Windows PowerShell redirects output as UTF-16. */
-function decode(content: Buffer): string {
-    const mark = content.toString("hex", 0, 2);
-    if (mark === "feff" && content.length % 2 === 0) return content.swap16().toString("utf16le");
-    return content.toString(mark === "fffe" ? "utf16le" : "utf8");
+    const origin = `the token file ${path}`;
+    return parseToken(origin, readTextFile(origin, path));
 }
 
 function parseToken(origin: string, text: string): string {
-    // JavaScript counts a byte order mark as whitespace.
     const token = text.trim();
     if (/^(weft_|eyJ)[!-~]*$/.test(token)) return token;
     const problem = token ? "invalid" : "empty";
