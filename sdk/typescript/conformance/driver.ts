@@ -27,6 +27,15 @@ function failIfRequested({ attempt, headers }: Delivery): void {
     if (attempt <= Number(headers["fail-attempts"] ?? 0)) throw new Error(`attempt ${attempt} fails`);
 }
 
+function outcomeOf(action: () => void): object {
+    try {
+        action();
+        return {};
+    } catch (error) {
+        return { error: errorJson(error) };
+    }
+}
+
 async function connectClient(command: Command): Promise<void> {
     const { servers, seeds_only: seedsOnly, zone, token, token_file: tokenFile, namespace } = command;
     const { tls_ca: ca, tls_cert: cert, tls_key: key } = command;
@@ -86,7 +95,11 @@ async function consume(client: Client, command: Command, signal: AbortSignal): P
         failIfRequested(delivery);
         if (headers["weft-reply-to"]) await delivery.reply(delivery.data);
         const topic = headers["output-topic"];
-        if (topic) delivery.ack({ publish: [{ topic, data: delivery.data, key: delivery.key }] });
+        if (topic) {
+            const publish = [{ topic, data: delivery.data, key: delivery.key }];
+            delivery.ack({ publish });
+            if (headers["ack-again"]) print({ id, acked_again: outcomeOf(() => delivery.ack({ publish })) });
+        }
         printFinished(delivery);
         if (headers.result !== undefined) delivery.ack(headers.result);
         return Buffer.alloc(Number(headers["result-bytes"] ?? 0));
@@ -186,6 +199,11 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
                     .then(receiptJson, (error) => ({ error: errorJson(error) })),
             );
             return { results: await Promise.all(results) };
+        }
+        case "send_unread": {
+            const producer = await client.producer(topic);
+            for (const event of command.events) await producer.push(dataOf(event), optionsOf(event));
+            return command.mode === "flush" ? producer.flush() : producer.close();
         }
         case "consume":
             return consume(client, command, signal);

@@ -51,7 +51,7 @@ export interface Command {
     events: EventJson[];
     event: EventJson;
     ack?: "committed" | "handled";
-    mode?: "handler" | "iterator" | "batch" | "typed" | "deletions";
+    mode?: "handler" | "iterator" | "batch" | "typed" | "deletions" | "flush" | "close";
     hold_max_ms?: number;
     filter?: string;
     update_group?: boolean;

@@ -3,6 +3,7 @@ import { test, type TestContext } from "node:test";
 
 import type { Delivery, WeftError } from "weft-mesh-sdk";
 import * as pb from "weft-mesh-sdk/proto";
+import { fakeDelivery } from "weft-mesh-sdk/testing";
 
 import { acceptSubscriber, FakeNode } from "./fake-node.js";
 
@@ -62,6 +63,23 @@ test("a refusal of outputs after a lost stream is an unknown outcome", async (co
     await respond(next, { 0: [pb.ErrorCode.FAILED_PRECONDITION, pb.Retry.NEVER] });
     assert.deepEqual(await codes, ["OUTCOME_UNKNOWN"]);
     await consumer.close();
+});
+
+test("a settled delivery rejects outputs and results", async (context) => {
+    const node = await FakeNode.start(context);
+    const consumer = (await node.connect(context)).consume("orders", { group: "billing" });
+    const stream = await acceptSubscriber(node);
+    for (const [first, settle] of (["ack", "nack", "park"] as const).entries()) {
+        stream.deliver([settle], { first });
+        for (const delivery of [(await consumer.receive())!, fakeDelivery()]) {
+            delivery[settle]();
+            for (const dropped of [{ publish: [{ topic: "invoices", data: "espresso" }] }, "billed"]) {
+                assert.throws(() => delivery.ack(dropped), { code: "INVALID_ARGUMENT", message: /already settled/ });
+            }
+            delivery.ack();
+        }
+        await stream.read();
+    }
 });
 
 test("the acks of two deliveries of one event have separate outcomes", async (context) => {

@@ -40,7 +40,10 @@ export interface Delivery extends StoredEvent {
     readonly attempt: number;
     /** Aborted when the delivery becomes stale, as when a node crashes. The event is redelivered, so stop working. */
     readonly signal: AbortSignal;
-    /** Acks without waiting. `result`, at most 4 KiB, goes to a publisher that waits with `handled`. */
+    /**
+     * Acks without waiting. `result`, at most 4 KiB, goes to a publisher that waits with `handled`. Throws
+     * `INVALID_ARGUMENT` if the delivery is already settled, and outputs or a result would be dropped.
+     */
     ack(result?: Bytes | PublishingAck): void;
     /** Acks and waits for the commit. Rejects with `STALE_EPOCH` if the delivery is stale. */
     ackConfirmed(result?: Bytes | PublishingAck, options?: WaitOptions): Promise<void>;
@@ -109,9 +112,15 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     }
 
     ack(result?: Bytes | PublishingAck): void {
-        if (this.state === "held") this.#source.ack(this, contentOf(result, this.#source));
-        // A job that has the signal may have returned early.
-        else if (!this.#hasOutcome && !this.#controller) this.#source.ackStale?.(this, contentOf(result, this.#source));
+        const content = contentOf(result, this.#source);
+        if (this.state === "held") {
+            this.#source.ack(this, content);
+        } else if (this.#hasOutcome) {
+            if (content.result?.length || [content.publish ?? []].flat().length > 0) throw alreadySettled();
+        } else if (!this.#controller) {
+            // A job that has the signal may have returned early.
+            this.#source.ackStale?.(this, content);
+        }
         this.#hasOutcome = true;
     }
 
@@ -143,6 +152,10 @@ export class HeldDelivery extends StoredEvent implements Delivery {
         this.state = "stale";
         this.#controller?.abort(staleError());
     }
+}
+
+function alreadySettled(): WeftError {
+    return invalidArgument("the delivery is already settled; pass all outputs and the result to its first ack");
 }
 
 function staleError(): WeftError {
