@@ -8,7 +8,7 @@ import { connect, type Delivery, type PublishOptions } from "weft-mesh-sdk";
 import { fakeDelivery } from "weft-mesh-sdk/testing";
 
 import { type DeliverySource, HeldDelivery } from "#internal/consumer/delivery";
-import { describeFailure } from "#internal/consumer/handlers";
+import { decoding, describeFailure } from "#internal/consumer/handlers";
 import { Prefetch } from "#internal/consumer/prefetch";
 import { WireReader } from "#internal/wire/primitives";
 
@@ -45,6 +45,14 @@ test("a fake delivery records its first settlement", async () => {
     const empty = fakeDelivery();
     empty.park("no item");
     assert.deepEqual([empty.outcome, empty.reason], ["parked", "no item"]);
+});
+
+test("a deletion without a callback is dead-lettered, even if empty data decodes", () => {
+    const deletion = fakeDelivery("", { key: "tea", type: "weft.tombstone" });
+    const serializer = { contentType: "text/plain", serialize: () => Buffer.alloc(0), deserialize: () => "" };
+    assert.throws(() => decoding(serializer, () => undefined, undefined)(deletion), { code: "INVALID_ARGUMENT" });
+    assert.equal(deletion.outcome, "parked");
+    assert.match(deletion.reason ?? "", /onDelete/);
 });
 
 test("a reason has the error's type, and its location in the application instead of a library", () => {

@@ -186,7 +186,7 @@ export class Consumer implements AsyncIterable<Delivery> {
     /**
      * Like {@link run}, but passes each event's decoded value to `handler`. An event that cannot be decoded is moved to
      * the dead-letter topic, because a retry cannot help. A key's deletion has no value, and goes to `onDelete`.
-     * Without that, it is acked, unless the serializer accepts empty data.
+     * Without that, it is dead-lettered too.
      *
      * @example
      * await client.consume("orders", { group: "billing" }).runTyped(jsonSerializer<Order>(), charge);

@@ -53,9 +53,11 @@ export function decoding<Value>(
         if (onDelete && isDeletion(delivery)) return onDelete(delivery);
         let value: Value;
         try {
+            if (isDeletion(delivery)) {
+                throw invalidArgument("the event is a key's deletion, which has no value; pass onDelete to runTyped");
+            }
             value = delivery.decode(serializer);
         } catch (error) {
-            if (isDeletion(delivery)) return undefined;
             delivery.park(messageOf(error));
             // The nack of a settled delivery has no effect, but the consumer logs and counts the error.
             throw error;
