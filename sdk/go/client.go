@@ -72,7 +72,8 @@ func Connect(ctx context.Context, options ...Option) (*Client, error) {
 }
 
 // Close closes the client's consumers, registrations and producers gracefully, and then disconnects. It returns an
-// error if an event, an ack or a deregistration was still unconfirmed after the close timeout.
+// error if an event, an ack or a deregistration was still unconfirmed after the close timeout, or if an asynchronous
+// publish has failed and nobody has read its receipt.
 //
 // A handler that calls it waits for itself until the close timeout. To stop from a handler, cancel the context of
 // [Client.Consume] or [Consumer.Handle] instead.

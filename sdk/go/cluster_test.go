@@ -52,6 +52,7 @@ func TestWithCluster(t *testing.T) {
 		"request":    repliesToRequests,
 		"keyvalue":   comparesSetsAndWatches,
 		"shared":     closesProducersOfOneStreamAlone,
+		"unread":     reportsUnreadFailuresOnce,
 		"fenced":     fencesNamedProducers,
 		"service":    callsRegisteredServices,
 		"pause":      pausesAndResumes,
@@ -194,6 +195,29 @@ func pausesAndResumes(t *testing.T, ctx context.Context, client *weft.Client) {
 	want(t, must(paused.Next(ctx)).Offset, uint64(2))
 	paused.Pause()
 	want(t, paused.Close(), nil)
+}
+
+func reportsUnreadFailuresOnce(t *testing.T, ctx context.Context, client *weft.Client) {
+	// A compacted topic rejects events without a key.
+	must(client.CreateTopic(ctx, "unread", weft.WithCompaction()))
+	_, err := client.Publish(ctx, "unread", weft.Event{})
+	wantError(t, err, weft.ErrInvalidArgument)
+	_, err = must(client.PublishAsync(ctx, "unread", weft.Event{})).Wait(ctx)
+	wantError(t, err, weft.ErrInvalidArgument)
+	wantError(t, client.Flush(ctx), nil)
+
+	read := must(client.PublishAsync(ctx, "unread", weft.Event{}))
+	must(client.PublishAsync(ctx, "unread", weft.Event{}))
+	for range 2 {
+		_, err = read.Wait(ctx)
+		wantError(t, err, weft.ErrInvalidArgument)
+	}
+	wantError(t, client.Flush(ctx), weft.ErrInvalidArgument)
+	wantError(t, client.Flush(ctx), nil)
+
+	producer := must(client.NewProducer("unread"))
+	must(producer.PublishAsync(ctx, weft.Event{}))
+	wantError(t, producer.Close(), weft.ErrInvalidArgument)
 }
 
 func consumesCompressedEventsInBatches(t *testing.T, ctx context.Context, client *weft.Client) {

@@ -2,6 +2,7 @@ package weft
 
 import (
 	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
 	"os"
@@ -25,7 +26,7 @@ func savedOnWindows(t *testing.T, text []byte) string {
 
 func TestFilesMayHaveAMarkAndCRLF(t *testing.T) {
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	certificate, _ := x509.CreateCertificate(nil, &x509.Certificate{}, &x509.Certificate{}, private.Public(), private)
+	certificate, _ := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, private.Public(), private)
 	key, _ := x509.MarshalPKCS8PrivateKey(private)
 	config := &clientConfig{
 		certFile:  savedOnWindows(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate})),

@@ -21,6 +21,7 @@ import (
 func newWorker(t *testing.T) *scriptedConsumer {
 	s := newScriptedConsumer(t)
 	s.consumer.batchSize = 1
+	s.showsWindows = true
 	s.window = 1
 	return s
 }

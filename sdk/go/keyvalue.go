@@ -135,7 +135,7 @@ func (kv *KeyValue) write(ctx context.Context, event Event, condition *weftv1.Co
 	if err != nil {
 		return 0, err
 	}
-	pending, err := producer.submit(ctx, event, condition)
+	pending, err := producer.submit(ctx, event, submission{condition: condition})
 	if err != nil {
 		return 0, err
 	}

@@ -2,6 +2,7 @@ package weft
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 
@@ -35,11 +36,11 @@ type sharedProducerKey struct {
 //
 // If ctx ends first, the event may still be stored.
 func (c *Client) Publish(ctx context.Context, topic string, event Event, options ...ProducerOption) (Receipt, error) {
-	pending, err := c.PublishAsync(ctx, topic, event, options...)
+	producer, err := c.sharedProducer(topic, options)
 	if err != nil {
 		return Receipt{}, err
 	}
-	return pending.Wait(ctx)
+	return producer.Publish(ctx, event)
 }
 
 // PublishAsync is [Producer.PublishAsync] on the shared producer of the topic and options.
@@ -50,7 +51,7 @@ func (c *Client) PublishAsync(
 	if err != nil {
 		return nil, err
 	}
-	return producer.submit(ctx, event, nil)
+	return producer.PublishAsync(ctx, event)
 }
 
 // Flush is [Producer.Flush] on all shared producers.
@@ -59,11 +60,15 @@ func (c *Client) Flush(ctx context.Context) error {
 	producers := slices.Collect(maps.Values(c.shared))
 	c.mu.RUnlock()
 	for _, producer := range producers {
-		if err := producer.Flush(ctx); err != nil {
+		if err := producer.buffer.flush(ctx); err != nil {
 			return err
 		}
 	}
-	return nil
+	var failures []error
+	for _, producer := range producers {
+		failures = append(failures, producer.buffer.failures.take())
+	}
+	return errors.Join(failures...)
 }
 
 func (c *Client) sharedProducer(topic string, options []ProducerOption) (*Producer, error) {
@@ -119,7 +124,7 @@ func (c *Client) newProducer(topic string, config producerConfig) *Producer {
 //
 // [ErrOutcomeUnknown] means that the producer gave up on an event that may be stored.
 func (p *Producer) Publish(ctx context.Context, event Event) (Receipt, error) {
-	pending, err := p.submit(ctx, event, nil)
+	pending, err := p.submit(ctx, event, submission{})
 	if err != nil {
 		return Receipt{}, err
 	}
@@ -129,13 +134,19 @@ func (p *Producer) Publish(ctx context.Context, event Event) (Receipt, error) {
 // PublishAsync queues a copy of an event. It blocks while the buffer is full, and ctx bounds only that wait. If it
 // returns an error, the event was not queued.
 func (p *Producer) PublishAsync(ctx context.Context, event Event) (*PendingReceipt, error) {
-	return p.submit(ctx, event, nil)
+	return p.submit(ctx, event, submission{isAsync: true})
 }
 
-// Flush waits until each event queued so far has a result. It does not report their errors; their receipts do.
-func (p *Producer) Flush(ctx context.Context) error { return p.buffer.flush(ctx) }
+// Flush waits until each event queued so far has a result. It returns the error of an asynchronous publish that has
+// failed since the last flush, unless [PendingReceipt.Wait] has returned it.
+func (p *Producer) Flush(ctx context.Context) error {
+	if err := p.buffer.flush(ctx); err != nil {
+		return err
+	}
+	return p.buffer.failures.take()
+}
 
-// Close flushes the producer. After the close timeout, it fails the remaining events and returns an error.
+// Close is [Producer.Flush] for the last time. After the close timeout, it fails the remaining events and returns an error.
 func (p *Producer) Close() error { return p.Shutdown(context.Background()) }
 
 // Shutdown is like [Producer.Close], but gives up when ctx ends. A deadline replaces the close timeout.
@@ -151,26 +162,34 @@ func (p *Producer) shutDown(ctx context.Context) error {
 	if err != nil {
 		return newError(ErrOutcomeUnknown, RetryIfIdempotent, "the producer of topic %q closed with unconfirmed events", p.topic)
 	}
-	return nil
+	return p.buffer.failures.take()
 }
 
-func (p *Producer) submit(ctx context.Context, event Event, condition *weftv1.Condition) (*PendingReceipt, error) {
-	pending, err := p.enqueue(ctx, &event, condition)
+// submission describes how an event is published.
+type submission struct {
+	condition *weftv1.Condition
+	// isAsync is set if the application may never read the result.
+	isAsync bool
+}
+
+func (p *Producer) submit(ctx context.Context, event Event, how submission) (*PendingReceipt, error) {
+	pending, err := p.enqueue(ctx, &event, how)
 	if err != nil {
 		p.buffer.metrics.countSent(1, errorTypeOf(err))
 	}
 	return pending, err
 }
 
-func (p *Producer) enqueue(ctx context.Context, event *Event, condition *weftv1.Condition) (*PendingReceipt, error) {
+func (p *Producer) enqueue(ctx context.Context, event *Event, how submission) (*PendingReceipt, error) {
 	if ctx.Err() != nil {
 		return nil, contextError(ctx, newError(ErrDeadline, RetrySame, "the deadline passed before the event was queued"))
 	}
 	event.Headers = p.client.withTrace(ctx, event)
-	queued, failure := newQueuedEvent(event, condition)
+	queued, failure := newQueuedEvent(event, how.condition)
 	if failure != nil {
 		return nil, failure
 	}
+	queued.isAsync = how.isAsync
 	result := queued.result
 	if err := p.buffer.push(ctx, queued); err != nil {
 		return nil, err
@@ -192,6 +211,7 @@ type queuedEvent struct {
 	hash        keyHash
 	hasKey      bool
 	hasID       bool
+	isAsync     bool
 	deliverAtMs int64
 }
 

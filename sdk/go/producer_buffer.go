@@ -13,6 +13,7 @@ const eventOverheadBytes = 256
 type eventBuffer struct {
 	bytesMax int
 	metrics  *topicMetrics
+	failures unreadFailures
 	// enqueue passes an event to the sending goroutine. It is called with mu held.
 	enqueue func(*queuedEvent)
 	// turn admits blocked callers one at a time, so that small events cannot starve a large one. freed wakes that caller.
@@ -139,6 +140,9 @@ func extractEvents(events *[]*queuedEvent, buffer *eventBuffer) (extracted []*qu
 func (b *eventBuffer) complete(events []*queuedEvent) {
 	b.countResults(events)
 	for _, event := range events {
+		if event.isAsync && event.result.err != nil {
+			event.result.tally.Store(b.failures.add(event.result.err))
+		}
 		close(event.result.done)
 	}
 	b.mu.Lock()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sort"
 	"strings"
+	"sync/atomic"
 
 	"weft.local/weft/weftv1"
 )
@@ -68,6 +69,8 @@ type PendingReceipt struct {
 	receipt  *weftv1.Receipt
 	position uint32
 	err      *Error
+	// tally counts err until the application has read it.
+	tally atomic.Pointer[failureTally]
 }
 
 // Done returns a channel that is closed when the result is known.
@@ -85,6 +88,9 @@ func (p *PendingReceipt) Wait(ctx context.Context) (Receipt, error) {
 		}
 	}
 	if p.err != nil {
+		if tally := p.tally.Swap(nil); tally != nil {
+			tally.unread.Add(-1)
+		}
 		return Receipt{}, p.err
 	}
 

@@ -3,6 +3,7 @@ package weft
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,12 +19,14 @@ type scriptedConsumer struct {
 	*subscription
 	t   *testing.T
 	now time.Time
+	// showsWindows keeps the frames that resize the window.
+	showsWindows bool
 }
 
 func newScriptedConsumer(t *testing.T, options ...ConsumerOption) *scriptedConsumer {
 	config, _ := newConsumerConfig("orders", "billing", options)
 	client := &Client{config: &clientConfig{logger: slog.New(slog.DiscardHandler)}, metrics: newClientMetrics(noop.NewMeterProvider())}
-	s := &scriptedConsumer{newConsumer(client, "billing", config).subscriptions[0], t, time.Now()}
+	s := &scriptedConsumer{subscription: newConsumer(client, "billing", config).subscriptions[0], t: t, now: time.Now()}
 	s.setAckDeadline(30_000)
 	s.framesAfter(0)
 	return s
@@ -50,7 +53,10 @@ func (s *scriptedConsumer) start(offset uint64) *Delivery {
 func (s *scriptedConsumer) framesAfter(pause time.Duration) []*weftv1.SubscribeRequest {
 	s.now = s.now.Add(pause)
 	frames, _, _ := s.nextFrames(s.now)
-	return frames
+	return slices.DeleteFunc(frames, func(frame *weftv1.SubscribeRequest) bool {
+		_, isWindow := frame.Frame.(*weftv1.SubscribeRequest_Window)
+		return isWindow && !s.showsWindows
+	})
 }
 
 func TestMergesAcksAndResendsThemOnTheNextStream(t *testing.T) {

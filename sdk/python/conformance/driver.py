@@ -149,6 +149,12 @@ class Driver:
                 receipts = [await client.send(command["topic"], event, ack=ack) for event in events]
         return {"results": [format_result(each) for each in await asyncio.gather(*receipts, return_exceptions=True)]}
 
+    async def send_unread(self, command: Json) -> None:
+        producer = self.client(command).producer(command["topic"])
+        for event in command["events"]:
+            await producer.send(parse_event(event))
+        await (producer.flush() if command["mode"] == "flush" else producer.close())
+
     async def consume(self, command: Json) -> None:
         client = self.client(command)
         options = {

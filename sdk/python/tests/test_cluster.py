@@ -37,7 +37,8 @@ async def test_producers_share_a_stream_but_not_their_buffers_or_failures(cluste
 
         keyless = await full.send("rejected")
         first = await other.send("a", key="a", timeout=0.001)
-        await full.close()
+        with pytest.raises(weft.WeftError, match="INVALID_ARGUMENT"):
+            await full.close()
         assert keyless.exception().code == "INVALID_ARGUMENT"
         second = await other.publish("b", key="b")
         assert [(await first).offset, second.offset] == [0, 1]

@@ -180,7 +180,8 @@ async def test_buffer_is_bounded_while_the_cluster_is_down():
             await asyncio.sleep(0)
         assert len(receipts) == 80
 
-        await producer.close(timeout=0)
+        with pytest.raises(weft.WeftError, match="the producer is closed"):
+            await producer.close(timeout=0)
         outcomes = await asyncio.gather(flooding, *receipts, return_exceptions=True)
         assert {outcome.message for outcome in outcomes} == {"the producer is closed"}
 

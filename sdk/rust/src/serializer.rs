@@ -100,7 +100,7 @@ impl<T: prost::Message + Default> Serializer<T> for Protobuf {
 /// Converts a handler of values into one for [`ConsumerBuilder::run`](crate::ConsumerBuilder::run).
 ///
 /// An event that cannot be decoded is dead-lettered with the reason, because a retry cannot help. A key's deletion has no
-/// value, so it is acked, unless the serializer accepts empty data. Use [`route_deletions`] to process deletions.
+/// value, so it is dead-lettered too, unless [`route_deletions`] passes it to another handler.
 ///
 /// # Examples
 ///
@@ -122,14 +122,20 @@ pub fn typed<T, F>(
 where
     F: Future<Output = Result<(), HandlerError>>,
 {
-    move |delivery| match serializer.decode(&delivery.event) {
+    move |delivery| match value_of(&serializer, &delivery.event) {
         Ok(value) => Either::Left(handler(value, delivery)),
-        Err(_) if is_deletion(&delivery.event) => Either::Right(ready(Ok(()))),
         Err(error) => {
             delivery.handle.park(error.to_string());
             Either::Right(ready(Err(error.into())))
         }
     }
+}
+
+fn value_of<T>(serializer: &impl Serializer<T>, event: &Event) -> Result<T, Error> {
+    if is_deletion(event) {
+        return Err(Error::invalid("the event is a key's deletion, which has no value: use route_deletions"));
+    }
+    serializer.decode(event)
 }
 
 /// Returns a handler that passes the deletions of keys to `on_delete`, and all other events to `handler`.
@@ -174,6 +180,15 @@ mod tests {
     use weft_proto::v1::{ErrorCode, Topic};
 
     use super::*;
+    use crate::testing::{FakeDelivery, Settlement};
+
+    #[tokio::test]
+    async fn a_deletion_is_dead_lettered_even_if_empty_data_decodes() {
+        let handler = typed(Protobuf, |_: Topic, _| ready(Ok(())));
+        let (deletion, fake) = FakeDelivery::new("prices", crate::tombstone("tea"));
+        let (_, settlement) = fake.run(handler(deletion)).await;
+        assert!(matches!(settlement, Some(Settlement::Parked { reason }) if reason.contains("route_deletions")));
+    }
 
     #[test]
     fn protobuf_round_trips_and_other_data_is_invalid() {

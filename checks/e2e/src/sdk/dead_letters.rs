@@ -43,7 +43,7 @@ pub(super) async fn poisoned_batch(suite: &Suite, client: &DriverClient<'_>) -> 
     Ok(())
 }
 
-/// A typed handler passes a deletion to its callback, or acks it. Other events without data are malformed.
+/// A typed handler passes a deletion to its callback, or dead-letters it. Other events without data are malformed.
 pub(super) async fn typed_deletion(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1 })).await?;
     let deletion = json!({ "key": encoded("a"), "data": "", "type": "weft.tombstone" });
@@ -58,7 +58,8 @@ pub(super) async fn typed_deletion(suite: &Suite, client: &DriverClient<'_>) -> 
         }
         let handled = consumer.notification().await?;
         ensure!(handled["value"] == 7, "the handler got {handled}");
-        expect_keys(suite, &dead_letters, &["empty"]).await?;
+        let expected: &[&str] = if mode == "typed" { &["a", "empty"] } else { &["empty"] };
+        expect_keys(suite, &dead_letters, expected).await?;
         client.stop(consumer).await?;
     }
     Ok(())

@@ -229,6 +229,7 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     }
     if args.runs(Part::Producers) {
         suite.each("rejected", report, producers::rejected_event).await;
+        suite.each("unread", report, producers::unread_failure).await;
         suite.each("large", report, producers::large_event).await;
         suite.each("added", report, producers::added_partitions).await;
         suite.each("recreated", report, producers::recreated_topic).await;
@@ -255,6 +256,7 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     if args.runs(Part::Outputs) {
         suite.each("outputs", report, outputs::exactly_once).await;
         suite.each("unpublished", report, outputs::rejected).await;
+        suite.each("second-ack", report, outputs::second_ack).await;
     }
     if args.runs(Part::Topics) {
         suite.each("truncated", report, topics::truncation).await;

@@ -80,3 +80,19 @@ pub(super) async fn rejected(suite: &Suite, client: &DriverClient<'_>) -> Result
     check_outputs(&suite.admin, &output_topic, &valid).await?;
     client.stop(consumer).await
 }
+
+/// A second ack with outputs fails, because they would not be published.
+pub(super) async fn second_ack(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    let topic = client.create_topic(json!({ "partitions": 1 })).await?;
+    let output_topic = format!("{topic}-out");
+    client.call("create_topic", json!({ "topic": output_topic, "partitions": 1 })).await?;
+    let mut inputs = [forwarded("a", "once", &output_topic)];
+    inputs[0]["headers"]["ack-again"] = json!("true");
+    client.publish(topic, &inputs).await?;
+
+    let mut consumer = client.start("consume", json!({ "topics": [topic], "group": "g", "mode": "handler" }));
+    let outcome = consumer.next("acked_again").await?;
+    ensure!(outcome["error"]["code"] == "INVALID_ARGUMENT", "the second ack gave {outcome}");
+    client.stop(consumer).await?;
+    check_outputs(&suite.admin, &output_topic, &inputs).await
+}

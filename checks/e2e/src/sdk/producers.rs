@@ -71,14 +71,7 @@ pub(super) async fn interop(suite: &Suite, report: &mut Report) -> Result<()> {
 /// Events that only the node can reject fail alone, and the events around them keep their order.
 pub(super) async fn rejected_event(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1 })).await?;
-    let schema = tempfile::Builder::new().suffix(".json").tempfile()?;
-    std::fs::write(&schema, r#"{"type": "integer"}"#)?;
-    suite.cli(&["schema", "set", topic, &schema.path().to_string_lossy(), "--type", "json-schema"])?;
-    let numbered = |number: usize, is_valid: bool| {
-        let mut event = event("key", if is_valid { number.to_string() } else { format!("\"{number}\"") });
-        event["content_type"] = json!("application/json");
-        event
-    };
+    require_integers(suite, topic)?;
     let is_valid = |number: usize| ![0, 150, 151, 299].contains(&number);
     let events: Vec<Value> = (0..300).map(|number| numbered(number, is_valid(number))).collect();
 
@@ -94,6 +87,35 @@ pub(super) async fn rejected_event(suite: &Suite, client: &DriverClient<'_>) -> 
     let last = [numbered(301, true)];
     log.add(&last[0], &client.publish(topic, &last).await?[0])?;
     log.check_stored(&suite.admin, topic).await
+}
+
+/// A failed send whose receipt nobody reads makes `flush` and `close` fail.
+pub(super) async fn unread_failure(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    let topic = client.create_topic(json!({ "partitions": 1 })).await?;
+    require_integers(suite, topic)?;
+    for mode in ["flush", "close"] {
+        let events = [numbered(1, true), numbered(2, false), numbered(3, true)];
+        let sending = client.start("send_unread", json!({ "topic": topic, "events": events, "mode": mode }));
+        sending.fails_with("SCHEMA_MISMATCH").await.context(mode)?;
+        client.call("send_unread", json!({ "topic": topic, "events": [numbered(4, true)], "mode": mode })).await?;
+    }
+    let described = suite.admin.topics().describe(topic).await?;
+    ensure!(described.partitions[0].end_offset == Some(6), "the log is {:?}", described.partitions);
+    Ok(())
+}
+
+fn require_integers(suite: &Suite, topic: &str) -> Result<()> {
+    let schema = tempfile::Builder::new().suffix(".json").tempfile()?;
+    std::fs::write(&schema, r#"{"type": "integer"}"#)?;
+    suite.cli(&["schema", "set", topic, &schema.path().to_string_lossy(), "--type", "json-schema"])?;
+    Ok(())
+}
+
+/// Returns an event with a JSON number or, unless `is_valid`, a string.
+fn numbered(number: usize, is_valid: bool) -> Value {
+    let mut event = event("key", if is_valid { number.to_string() } else { format!("\"{number}\"") });
+    event["content_type"] = json!("application/json");
+    event
 }
 
 /// An event at the size limit reaches a consumer whole, and a larger one fails alone.

@@ -10,7 +10,7 @@ use weft_sdk::{
 
 use super::command::Command;
 use super::events::event_json;
-use super::{Signal, print};
+use super::{Signal, error_json, print};
 
 pub(super) async fn consume(client: Client, command: Command, switch: PauseSwitch, stop: Signal) -> Result<Value> {
     let id = command.id;
@@ -117,7 +117,11 @@ async fn handle(client: Client, id: u64, delivery: Delivery) -> Result<(), Handl
     }
     if let Some(topic) = headers.get("output-topic") {
         let copy = event(delivery.event.key.clone(), delivery.event.data.clone());
-        delivery.handle.ack_and_publish([output(topic, copy)])?;
+        delivery.handle.ack_and_publish([output(topic, copy.clone())])?;
+        if headers.contains_key("ack-again") {
+            let error = delivery.handle.ack_and_publish([output(topic, copy)]).err();
+            print(id, "acked_again", json!({ "error": error.map(|error| error_json(&error.into())) }));
+        }
     }
     if let Some(result) = headers.get("result") {
         delivery.handle.ack_with(result.clone())?;

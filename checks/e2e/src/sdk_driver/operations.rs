@@ -60,6 +60,17 @@ pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Resul
             let group = client.groups().describe(topic, &command.group).await?.group;
             return Ok(json!({ "ack_deadline_ms": group.map(|group| group.ack_deadline_ms) }));
         }
+        "send_unread" => {
+            let producer = client.producer(topic).open().await?;
+            for input in command.events {
+                drop(producer.send(input.into_event()?).await?);
+            }
+            if command.mode == "flush" {
+                producer.flush().await?;
+            } else {
+                producer.close().await?;
+            }
+        }
         "request" => {
             let reply = client.request(topic, command.event.into_event()?, REPLY_TIMEOUT).await?;
             return Ok(json!({ "event": event_json(&reply, topic, 0, 0) }));

@@ -56,6 +56,8 @@ func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *comma
 		return object{"ack_deadline_ms": description.GetGroup().GetAckDeadlineMs()}, err
 	case "publish":
 		return publish(ctx, named, cmd), nil
+	case "send_unread":
+		return nil, sendUnread(ctx, client, cmd)
 	case "consume":
 		return nil, d.consume(ctx, client, cmd)
 	case "observe":
@@ -87,6 +89,22 @@ func createTopic(ctx context.Context, client *weft.Client, cmd *command) error {
 	}
 	_, err := client.CreateTopic(ctx, cmd.Topic, options...)
 	return err
+}
+
+func sendUnread(ctx context.Context, client *weft.Client, cmd *command) error {
+	producer, err := client.NewProducer(cmd.Topic)
+	if err != nil {
+		return err
+	}
+	for _, given := range cmd.Events {
+		if _, err := producer.PublishAsync(ctx, given.event()); err != nil {
+			return err
+		}
+	}
+	if cmd.Mode == "flush" {
+		return producer.Flush(ctx)
+	}
+	return producer.Close()
 }
 
 func publish(ctx context.Context, client *namedClient, cmd *command) object {

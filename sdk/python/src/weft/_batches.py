@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from ._errors import WeftError
 from ._receipts import Receipt
@@ -52,7 +53,7 @@ class EventOwner:
 class PendingEvent:
     """An event whose outcome is not known yet."""
 
-    __slots__ = ("condition", "cost", "deliver_at_ms", "encoded", "future", "identity", "key", "owner")
+    __slots__ = ("condition", "cost", "deliver_at_ms", "encoded", "future", "identity", "key", "on_failure", "owner")
 
     def __init__(
         self, event: events_pb2.Event, future: ReceiptFuture, condition: events_pb2.Condition | None = None
@@ -65,6 +66,8 @@ class PendingEvent:
         self.condition = condition
         self.future = future
         self.owner: EventOwner | None = None
+        # Set for an event of `send`. Receives its future, even a cancelled one.
+        self.on_failure: Callable[[Any, WeftError], None] | None = None
 
     def release(self) -> None:
         """Frees the event's share of its producer's buffer."""
@@ -74,6 +77,9 @@ class PendingEvent:
 
     def fail(self, error: WeftError) -> None:
         self.release()
+        if on_failure := self.on_failure:
+            self.on_failure = None
+            on_failure(self.future, error)
         if not self.future.done():
             self.future.set_exception(error)
 

@@ -23,11 +23,12 @@ from ._key_value import KeyValueStore
 from ._lock import Lock
 from ._observer import Observer, ObserverOptions
 from ._opening import Opening
-from ._producer import CLOSE_TIMEOUT_S, Producer, ProducerOptions, close_timeout
+from ._producer import CLOSE_TIMEOUT_S, Producer, ProducerOptions, close_timeout, keeping
 from ._producer_session import ProducerSession, SessionSettings
 from ._receipts import AckLevel, Receipt
 from ._registration import Registration, RegistrationOptions
 from ._tasks import log, spawn, within
+from ._unread_failures import UnreadFailures
 from .v1 import events_pb2, schedules_pb2
 
 if TYPE_CHECKING:
@@ -65,6 +66,8 @@ class Client(TopicAdmin):
         self._connection = connection
         self._channel = FailoverChannel(connection)
         self._shared_producers: dict[tuple[str, str], Producer] = {}
+        self._pending_failures: dict[UnreadFailures, None] = {}
+        self._shared_failures = UnreadFailures(self._pending_failures)
         self._producers: WeakSet[Producer] = WeakSet()
         self._sessions: WeakValueDictionary[SessionSettings, ProducerSession] = WeakValueDictionary()
         self._consumers: WeakSet[Consumer] = WeakSet()
@@ -115,11 +118,13 @@ class Client(TopicAdmin):
     async def flush(self, timeout: float | None = None) -> None:
         """Waits until no event of `send` or `publish` is buffered. Raises DEADLINE after `timeout` seconds.
 
-        Failures are reported through the futures.
+        Raises the error of a `send` that has failed since the last flush, unless its future has been read.
         """
         check_timeout(timeout)
         if busy := [producer for producer in self._shared_producers.values() if producer._is_busy()]:
-            await within(timeout, "flushing", asyncio.gather(*(producer.flush() for producer in busy)))
+            await within(timeout, "flushing", asyncio.gather(*(producer._wait_until_empty() for producer in busy)))
+        if error := self._shared_failures.take():
+            raise error
 
     async def describe_ticket(
         self, topic: str, partition: int, ticket: int | None, *, timeout: float | None = None
@@ -161,11 +166,7 @@ class Client(TopicAdmin):
 
     def producer(self, topic: str, **options: Unpack[ProducerOptions]) -> Producer:
         """Returns a producer with its own buffer and settings. See `ProducerOptions`."""
-        if not self._accepts_events:
-            raise closed("client")
-        producer = Producer(self._connection, topic, options, self._sessions)
-        self._producers.add(producer)
-        return producer
+        return self._open_producer(topic, options, UnreadFailures(self._pending_failures))
 
     def consume(self, topics: str | Iterable[str], group: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Returns a consumer of one or more topics. The group is created if necessary. See `ConsumerOptions`."""
@@ -259,17 +260,20 @@ class Client(TopicAdmin):
 
         Running handlers, and then buffered events, each get `timeout` seconds to finish. A handler would wait for
         itself here, so it should close its consumer instead. After SIGTERM, the default timeout does not apply to
-        handlers.
+        handlers. Once closed, raises the error of a failed `send` whose future has not been read.
         """
         check_seconds("timeout", timeout)
         self._closing = self._closing or spawn(self._close(timeout))
         await asyncio.wait([self._closing])
+        if errors := [error for failures in list(self._pending_failures) if (error := failures.take())]:
+            raise errors[0]
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, error_type: object, error: object, traceback: object) -> None:
-        await self.close(close_timeout(error))
+        with keeping(error):
+            await self.close(close_timeout(error))
 
     async def _close(self, timeout: float) -> None:
         try:
@@ -283,7 +287,7 @@ class Client(TopicAdmin):
                 log.warning("while closing the client: %s", error)
             # Handlers may publish until they have finished.
             self._accepts_events = False
-            await asyncio.gather(*(producer.close(timeout) for producer in self._producers))
+            await asyncio.gather(*(producer._close(timeout) for producer in self._producers))
         finally:
             for lock in self._locks:
                 lock._end()
@@ -301,11 +305,20 @@ class Client(TopicAdmin):
             ticket=in_range("ticket", ticket, 0, 2**64 - 1),
         )
 
+    def _open_producer(self, topic: str, options: ProducerOptions, failures: UnreadFailures) -> Producer:
+        if not self._accepts_events:
+            raise closed("client")
+        producer = Producer(self._connection, topic, options, self._sessions, failures)
+        self._producers.add(producer)
+        return producer
+
     def _shared_producer(self, topic: str, ack: AckLevel) -> Producer:
         producer = self._shared_producers.get((topic, ack))
         if producer is None:
             if len(self._shared_producers) >= IDLE_PRODUCERS_MAX:
                 producers = self._shared_producers.items()
                 self._shared_producers = {key: each for key, each in producers if each._session.task}
-            producer = self._shared_producers[topic, ack] = self.producer(topic, ack=ack)
+            producer = self._shared_producers[topic, ack] = self._open_producer(
+                topic, {"ack": ack}, self._shared_failures
+            )
         return producer

@@ -6,7 +6,8 @@ import asyncio
 import copy
 import time
 from collections.abc import Iterable, MutableMapping
-from typing import TYPE_CHECKING, TypedDict
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from ._arguments import check_options, check_seconds, check_timeout, choose, in_range, positive, to_list, to_millis
 from ._batches import EventOwner, PendingEvent
@@ -18,6 +19,7 @@ from ._producer_session import ProducerSession, SessionSettings
 from ._receipts import ACK_LEVELS, AckLevel, Receipt
 from ._sigterm import DefaultTimeout
 from ._tasks import within
+from ._unread_failures import SendFuture, UnreadFailures
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
@@ -55,6 +57,11 @@ def close_timeout(error: object) -> float:
     return CLOSE_TIMEOUT_S if error is None or isinstance(error, Exception) else INTERRUPTED_CLOSE_TIMEOUT_S
 
 
+def keeping(error: object) -> AbstractContextManager[None]:
+    """Keeps a failed send from replacing the exception `error` with which a `with` block ends."""
+    return nullcontext() if error is None else suppress(WeftError)
+
+
 class Producer:
     """Publishes to one topic. Keeps the order of each key, and retries without creating duplicates.
 
@@ -72,6 +79,7 @@ class Producer:
         topic: str,
         options: ProducerOptions,
         sessions: MutableMapping[SessionSettings, ProducerSession] | None = None,
+        failures: UnreadFailures | None = None,
     ) -> None:
         check_options(options, ProducerOptions)
         self.topic = topic
@@ -87,6 +95,7 @@ class Producer:
         self._owner = EventOwner(self)
         self._session.producers.add(self._owner)
         self._progress = self._session.progress
+        self._failures = failures or UnreadFailures({})
         self._closed: WeftError | None = None
         self._capacity_lock = asyncio.Lock()
         self._blocked_senders = 0
@@ -97,11 +106,13 @@ class Producer:
     ) -> asyncio.Future[Receipt]:
         """Buffers an event and returns the future of its receipt. Waits only while the buffer is full.
 
-        A failure is reported through the future. Cancelling the future does not withdraw the event. If the buffer
-        is still full after `timeout` seconds, raises DEADLINE without buffering the event.
+        A failure that is not read from the future is raised by the next `flush` or `close`. Cancelling the future does
+        not withdraw the event. If the buffer is still full after `timeout` seconds, raises DEADLINE without buffering
+        the event.
         """
-        future: asyncio.Future[Receipt] = self._loop.create_future()
+        future = SendFuture(loop=self._loop)
         event = PendingEvent(build(data, attributes), future)
+        event.on_failure = self._count_failure
         if timeout is not None or self._is_full():
             await self._wait_for_capacity(timeout)
         self._submit(event)
@@ -122,13 +133,28 @@ class Producer:
         return await self._publish(build(data, attributes), None, timeout)
 
     async def flush(self, timeout: float | None = None) -> None:
-        """Waits until no event is buffered, or raises DEADLINE. Failures are reported through the futures of `send`."""
+        """Waits until no event is buffered, or raises DEADLINE.
+
+        Raises the error of a `send` that has failed since the last flush, unless its future has been read.
+        """
         check_timeout(timeout)
         if self._is_busy():
             await within(timeout, "flushing", self._wait_until_empty())
+        self._raise_unread_failure()
 
     async def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
-        """Flushes for up to `timeout` seconds, and then fails the events that are still buffered."""
+        """Flushes for up to `timeout` seconds, and then fails the events that are still buffered. Raises like `flush`."""
+        await self._close(timeout)
+        self._raise_unread_failure()
+
+    def _count_failure(self, future: Any, error: WeftError) -> None:
+        future.tally = self._failures.add(error)
+
+    def _raise_unread_failure(self) -> None:
+        if error := self._failures.take():
+            raise error
+
+    async def _close(self, timeout: float) -> None:
         check_seconds("timeout", timeout)
         deadline = time.monotonic() + timeout
         try:
@@ -144,7 +170,8 @@ class Producer:
         return self
 
     async def __aexit__(self, error_type: object, error: object, traceback: object) -> None:
-        await self.close(close_timeout(error))
+        with keeping(error):
+            await self.close(close_timeout(error))
 
     async def _wait_until_empty(self) -> None:
         while self._is_busy():

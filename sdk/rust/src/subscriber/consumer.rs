@@ -412,6 +412,10 @@ impl Drop for Consumer {
     }
 }
 
+fn settled_before() -> Error {
+    Error::invalid("the delivery was acked or nacked before: pass all outputs and the result to its first ack")
+}
+
 pub(super) fn log_skipped(error: &Error) {
     tracing::warn!(%error, "skipped a delivery that is not a valid event");
 }
@@ -466,7 +470,7 @@ impl Delivery {
 
 /// Acks, nacks or extends one delivery. Cheap to clone, and can be sent to another task.
 ///
-/// Only the first ack, nack or park of a delivery has an effect.
+/// Only the first ack, nack or park of a delivery has an effect. A later call with outputs or a result fails.
 #[derive(Clone)]
 pub struct Handle {
     delivery: Arc<DeliveryState>,
@@ -523,14 +527,13 @@ impl Handle {
     ///
     /// # Errors
     ///
-    /// `Invalid` if `result` exceeds 4 KiB. The event is then not acked.
+    /// `Invalid` if the delivery was already acked or nacked, or if `result` exceeds 4 KiB. The event is then not acked.
     pub fn ack_with(&self, result: impl Into<Bytes>) -> Result<(), Error> {
         let result = result.into();
         if result.len() > RESULT_BYTES_MAX {
             return Err(Error::invalid(format!("a result of {} bytes: at most {RESULT_BYTES_MAX}", result.len())));
         }
-        self.send_ack(result, None);
-        Ok(())
+        self.send_ack(result, None).then_some(()).ok_or_else(settled_before)
     }
 
     /// Acks the event and waits until the ack is committed, after which the event is not redelivered to the group.
@@ -542,7 +545,7 @@ impl Handle {
     pub async fn ack_confirmed(&self) -> Result<(), Error> {
         let (confirm, confirmed) = oneshot::channel();
         if !self.send_ack(Bytes::new(), Some(confirm)) {
-            return Err(Error::invalid("the delivery was acked or nacked before"));
+            return Err(settled_before());
         }
         confirmed.await.unwrap_or(Err(Error::Closed))
     }
@@ -589,7 +592,6 @@ impl Handle {
 
     fn send_outputs(&self, mut outputs: Vec<Output>, confirm: Option<Confirm>) -> Result<(), Error> {
         let DeliveryState { shared, lease, .. } = &*self.delivery;
-        let settled_before = || Error::invalid("the delivery was acked or nacked before");
         if outputs.is_empty() {
             return self.send_ack(Bytes::new(), confirm).then_some(()).ok_or_else(settled_before);
         }

@@ -127,6 +127,8 @@ mod tests {
                 .ack_and_publish_confirmed([output("invoices", event("alice", order.event.data.clone()))])
                 .await?;
             order.handle.park("too late");
+            assert!(order.handle.ack_and_publish([output("receipts", event("alice", ""))]).is_err());
+            assert!(order.handle.ack_with("result").is_err());
             Ok::<_, crate::Error>(())
         };
         let (Ok(()), Some(Settlement::Acked { outputs, .. })) = fake.run(handler).await else { panic!("an ack") };

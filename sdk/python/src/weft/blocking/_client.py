@@ -18,7 +18,7 @@ from .._consumer import ConsumerOptions
 from .._errors import closed
 from .._events import EventOptions, Payload
 from .._observer import ObserverOptions
-from .._producer import CLOSE_TIMEOUT_S, ProducerOptions, close_timeout
+from .._producer import CLOSE_TIMEOUT_S, ProducerOptions, close_timeout, keeping
 from .._receipts import AckLevel, Receipt
 from .._registration import RegistrationOptions
 from .._tasks import run_in_thread
@@ -209,20 +209,23 @@ class Client:
 
         Running handlers, and then buffered events, each get `timeout` seconds to finish. A handler would wait for
         itself here, so it should close its consumer instead. After SIGTERM, the default timeout does not apply to
-        handlers.
+        handlers. Once closed, raises the error of a failed `send` whose future has not been read.
         """
         check_seconds("timeout", timeout)
         if self._is_closed_in_parent():
             return
         _exit.forget(self._session.get().close_at_exit)
-        self._thread.run(lambda: self._inner.close(timeout))
-        _sigterm.remove_unused_handler()
+        try:
+            self._thread.run(lambda: self._inner.close(timeout))
+        finally:
+            _sigterm.remove_unused_handler()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, error_type: object, error: object, traceback: object) -> None:
-        self.close(close_timeout(error))
+        with keeping(error):
+            self.close(close_timeout(error))
 
     @property
     def _thread(self) -> LoopThread:

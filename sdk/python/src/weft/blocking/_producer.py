@@ -18,6 +18,7 @@ from .._errors import timed_out
 from .._events import EventOptions, Payload, build
 from .._receipts import Receipt
 from .._tasks import log
+from .._unread_failures import FailureTally
 from ._loop_thread import LoopThread, blocking
 
 if TYPE_CHECKING:
@@ -28,8 +29,13 @@ FUTURE_OVERHEAD_BYTES = 1536
 WARNING_INTERVAL_S = 10.0
 
 
-class _LoggedFuture(Future[Receipt]):
-    """Logs its failure, because, unlike an asyncio future, it would be silent if the caller discards it."""
+class _SendFuture(Future[Receipt]):
+    """Logs its failure, because, unlike an asyncio future, it would be silent if the caller discards it.
+
+    Also notices when the application reads the failure.
+    """
+
+    tally: FailureTally | None = None
 
     def __init__(self, sender: Sender) -> None:
         super().__init__()
@@ -38,6 +44,19 @@ class _LoggedFuture(Future[Receipt]):
     def set_exception(self, exception: BaseException | None) -> None:
         self._sender.warn(exception)
         super().set_exception(exception)
+
+    def result(self, timeout: float | None = None) -> Receipt:
+        self.exception(timeout)
+        return super().result()
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        error = super().exception(timeout)
+        if error:
+            with self._sender.lock:
+                if self.tally:
+                    self.tally.read += 1
+                    self.tally = None
+        return error
 
 
 class Sender:
@@ -48,14 +67,14 @@ class Sender:
         self.inner = inner
         # The difference is the size of the events on their way to the event loop. The loop takes no lock, because a
         # signal handler that closes the client can interrupt the thread that holds it.
-        self._lock = threading.Lock()
+        self.lock = threading.Lock()
         self._posted_bytes = 0
         self._enqueued_bytes = 0
         self._next_warning_at = 0.0
 
     def send(self, data: Payload, attributes: EventOptions, timeout: float | None) -> Future[Receipt]:
         check_timeout(timeout)
-        return self._submit(_LoggedFuture(self), data, attributes, timeout)
+        return self._submit(_SendFuture(self), data, attributes, timeout)
 
     def publish(self, data: Payload, attributes: EventOptions, timeout: float | None) -> Receipt:
         self.thread.check_may_block()
@@ -81,11 +100,13 @@ class Sender:
         event.cost += FUTURE_OVERHEAD_BYTES
 
         inner = self.inner
+        if isinstance(future, _SendFuture):
+            event.on_failure = inner._count_failure
         if self._posted_bytes - self._enqueued_bytes + inner._buffered_bytes() >= inner._buffer_bytes:
             self.thread.run(lambda: inner._wait_for_capacity(timeout))
         if inner._refusal:
             raise copy.copy(inner._refusal)
-        with self._lock:
+        with self.lock:
             self._posted_bytes += event.cost
         self.thread.post(partial(self._enqueue, event))
         return future
@@ -109,8 +130,9 @@ class Producer:
     ) -> Future[Receipt]:
         """Buffers an event and returns the future of its receipt. Blocks only while the buffer is full.
 
-        A failure is logged, and reported through the future. Its callbacks run on the SDK's thread, and must not block.
-        If the buffer is still full after `timeout` seconds, raises DEADLINE without buffering the event.
+        A failure is logged. If it is not read from the future, the next `flush` or `close` raises it. The future's
+        callbacks run on the SDK's thread, and must not block. If the buffer is still full after `timeout` seconds,
+        raises DEADLINE without buffering the event.
         """
         return self._sender().send(data, attributes, timeout)
 
@@ -129,7 +151,8 @@ class Producer:
         return self
 
     def __exit__(self, error_type: object, error: object, traceback: object) -> None:
-        self.close(_producer.close_timeout(error))
+        with _producer.keeping(error):
+            self.close(_producer.close_timeout(error))
 
     @property
     def _thread(self) -> LoopThread:
