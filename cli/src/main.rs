@@ -29,9 +29,9 @@ use weft_cli_client::{
     mirror, namespace, publish, request, schedule, schema, service, subscribe, tap, thrift, top, topic, transaction,
     user, why,
 };
-use weft_cli_kubernetes::inject;
-use weft_cli_node::{agent, bundle, ca, config, controller, create_secrets, dev, pre_stop, recover, shard, start};
+use weft_cli_node::{agent, bundle, ca, config, dev, recover, shard, start};
 use weft_host::threads;
+use weft_kubernetes_cli::{controller, create_secrets, inject, pre_stop};
 
 fn main() -> ExitCode {
     version::register();
@@ -207,7 +207,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::CreateSecrets(args) => create_secrets::run(args, &mut output).await?,
         Command::Controller(args) => controller::run(&args.only_namespaces, &target).await?,
         #[cfg(target_os = "linux")]
-        Command::Cni(command) => weft_cli_node::cni::run(command, &mut output).await?,
+        Command::Cni(command) => weft_kubernetes_cli::cni::run(command, agent::PACKET_RULES, &mut output).await?,
         #[cfg(not(target_os = "linux"))]
         Command::Cni(_) => return Err(Failure::invalid("the CNI plugin runs only on Linux")),
         Command::PreStop { pod, pause, wait } => pre_stop::run(&pod, pause, wait, &target, &mut output).await?,

@@ -1,16 +1,15 @@
-//! The Weft node: configuration, startup and shutdown, the admin listener, and Kubernetes integration.
+//! The Weft node: configuration, startup and shutdown, and the admin listener.
 //!
 //! This crate connects the node's other crates and has little logic of its own. Production, `weft dev` and the
 //! simulator all call [`run`] with a [`config::Config`], each with its own `Host`. All I/O goes through that `Host`,
-//! except in `kubernetes`, which simulated nodes do not use.
+//! except that of `weft-kubernetes-node`, which simulated nodes do not use.
 //!
 //! - `wiring` starts the components in dependency order: local resources, links and the registry, authentication, the
 //!   broker and the mesh, the admin API, and last the listeners.
 //! - `weft-peer` dispatches requests and streams from other nodes to those components. `wiring` installs it on the
 //!   links.
 //! - `admin` serves health checks, metrics and the web console, whose backend is `console`.
-//! - [`config`] loads the node's settings. `kubernetes` reads service settings from annotations, with
-//!   `weft-declarative`.
+//! - [`config`] loads the node's settings.
 //!
 //! Links, gossip, storage, replicas and the admin listener run on the Raft threads. Client connections, admin TLS
 //! handshakes and console pages run on the client workers (`Tasks::for_clients`), so that clients cannot delay
@@ -24,7 +23,6 @@ mod addresses;
 mod admin;
 pub mod config;
 mod console;
-mod kubernetes;
 mod ledger_keeper;
 #[cfg(test)]
 mod metrics_tests;
@@ -47,7 +45,6 @@ use weft_storage::Storage;
 use crate::config::Config;
 
 // Re-exports for the CLI.
-pub use crate::kubernetes::{KubernetesError, ObjectSetApi, PodFate, StatefulSetError, StatefulSetPod, create_secret};
 pub use weft_auth::{AccessFileError, read_admin_token};
 pub use weft_replicas::recover;
 pub use weft_telemetry::{LogError, LogLevels, set_version, start_log, version, version_with_commit};

@@ -66,7 +66,7 @@ fn unknown(mut names: BTreeSet<String>, metrics: &BTreeMap<String, Metric>) -> B
 
 #[test]
 fn the_reference_lists_every_metric() {
-    let metrics = registered(&path(""));
+    let metrics = registered(&path(".."));
     assert!(metrics.len() > 200 && metrics.contains_key("weft_admin_connections_total"), "{:?}", metrics.keys());
     let file = path("../docs/reference/metrics.md");
     if std::env::var_os("WEFT_BLESS").is_some() {
@@ -78,7 +78,7 @@ fn the_reference_lists_every_metric() {
 
 #[test]
 fn alerts_and_dashboards_use_existing_metrics() {
-    let metrics = registered(&path(""));
+    let metrics = registered(&path(".."));
     let dashboards = files(&path("../deploy/helm/weft/files/dashboards"), "json");
     assert_eq!(dashboards.len(), 3);
     for file in dashboards.into_iter().chain([path("../deploy/helm/weft/files/rules.yaml")]) {
@@ -94,5 +94,5 @@ fn the_manual_names_existing_metrics() {
     let written = pages.iter().filter(|page| !page.ends_with("reference/metrics.md"));
     let names: BTreeSet<_> = written.flat_map(|page| mentioned(page)).collect();
     assert!(names.len() > 30, "the manual names few metrics: {names:?}");
-    assert_eq!(unknown(names, &registered(&path(""))), BTreeSet::new(), "unknown metrics in docs/");
+    assert_eq!(unknown(names, &registered(&path(".."))), BTreeSet::new(), "unknown metrics in docs/");
 }

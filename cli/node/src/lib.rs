@@ -3,8 +3,7 @@
 //! - [`start`] runs one node and [`dev`] a local cluster. Both call `weft_node::run`, which starts the node's threads.
 //! - [`config`] checks and prints the configuration, and [`ca`] issues certificates.
 //! - [`shard`] and [`recover`] read or change the data directory of a stopped node.
-//! - [`pre_stop`] drains a pod that Kubernetes removes, and [`bundle`] collects diagnostics.
-//! - The Helm chart also runs [`create_secrets`], [`controller`] and, on Linux, `cni`.
+//! - [`agent`] runs an agent, and [`bundle`] collects diagnostics.
 
 // These macros shadow the standard ones, and escape control characters.
 #[macro_use]
@@ -13,13 +12,8 @@ extern crate weft_cli_base;
 pub mod agent;
 pub mod bundle;
 pub mod ca;
-#[cfg(target_os = "linux")]
-pub mod cni;
 pub mod config;
-pub mod controller;
-pub mod create_secrets;
 pub mod dev;
-pub mod pre_stop;
 pub mod recover;
 mod reload;
 pub mod shard;

@@ -5,6 +5,8 @@
 
 mod documents;
 mod fields;
+mod instance;
+mod list;
 mod parse;
 mod policy;
 mod render;
@@ -25,6 +27,8 @@ use weft_proto::v1::Error;
 
 pub use documents::{Document, split_documents};
 pub use fields::{Fields, Section, keys_of, read_section, write_section};
+pub use instance::ServiceConfig;
+pub use list::list_or_commas;
 pub use parse::{parse_annotation, parse_document};
 pub use render::{flatten, render_document, to_json};
 pub use service::ServiceSettings;

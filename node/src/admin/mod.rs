@@ -24,10 +24,10 @@ use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::view::ClusterView;
 use weft_console::{Body, Console};
 use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, ConnectionPermit, Host, Listener, Tasks};
+use weft_kubernetes_node::NetworkPolicies;
 use weft_replicas::ReplicaManager;
 use weft_telemetry::{MetricsRegistry, ProcessMetrics};
 
-use crate::kubernetes::NetworkPolicies;
 pub(crate) use config::AdminConfig;
 use tls::AdminTls;
 

@@ -6,28 +6,24 @@ mod check;
 mod decode;
 mod deprecated;
 mod descriptors;
-mod kubernetes;
 mod layer;
 mod load;
 mod sections;
-mod services;
 mod suggest;
 mod tls;
 mod value;
-mod webhook;
 
 use serde::{Deserialize, Serialize};
 
 pub use check::{ConfigError, default_of, defaults, keys};
 pub use descriptors::DescriptorShares;
-pub use kubernetes::{KubernetesConfig, NamespaceMapping};
 pub use layer::OTHER_VARIABLES;
 pub use load::{Sources, load, load_collecting_errors};
 pub use sections::{NodeConfig, Role};
-pub use services::ServiceConfig;
 pub(crate) use tls::ListenersTls;
-pub use webhook::WebhookConfig;
 pub use weft_auth::AccessMode;
+pub use weft_declarative::ServiceConfig;
+pub use weft_kubernetes_node::{KubernetesConfig, NamespaceMapping, WebhookConfig};
 pub use weft_telemetry::{LogConfig, LogFormat, TelemetryConfig};
 
 use crate::admin::AdminConfig;

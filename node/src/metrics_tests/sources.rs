@@ -31,9 +31,10 @@ pub(super) fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// All metrics by their exposed names. `node` is the directory that holds the node's crates.
-pub(super) fn registered(node: &Path) -> BTreeMap<String, Metric> {
-    let sources: Vec<_> = files(node, "rs").iter().filter_map(|path| production_code(node, path)).collect();
+/// All metrics by their exposed names. `root` is the workspace's directory.
+pub(super) fn registered(root: &Path) -> BTreeMap<String, Metric> {
+    let paths = ["node", "kubernetes/node"].map(|directory| files(&root.join(directory), "rs")).concat();
+    let sources: Vec<_> = paths.iter().filter_map(|path| production_code(root, path)).collect();
     let all = sources.concat();
     let mut metrics = BTreeMap::new();
     for source in sources.iter().filter(|source| source.contains("registry.register")) {
@@ -55,8 +56,8 @@ pub(super) fn registered(node: &Path) -> BTreeMap<String, Metric> {
 }
 
 /// A file's code without comments and tests; `None` for a file of tests.
-fn production_code(node: &Path, path: &Path) -> Option<String> {
-    if path.strip_prefix(node).ok()?.to_string_lossy().contains("tests") {
+fn production_code(root: &Path, path: &Path) -> Option<String> {
+    if path.strip_prefix(root).ok()?.to_string_lossy().contains("tests") {
         return None;
     }
     let text = std::fs::read_to_string(path).expect("a source is text");

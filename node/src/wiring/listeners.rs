@@ -69,7 +69,7 @@ pub(super) fn open(
         calls: planes.calls.http.clone(),
         host: host.clone(),
         addresses: AddressVerifier::new(planes.dialer.clone()),
-        announcements: super::announcements::Announcements {
+        announcements: weft_kubernetes_node::Announcements {
             registry: peers.registry.clone(),
             dialer: planes.dialer.clone(),
             discovery: config.kubernetes.clone(),

@@ -1,6 +1,5 @@
 //! Starts a node in steps. Each step creates components and passes them to the next. No other module knows all components.
 
-mod announcements;
 mod api;
 mod auth;
 mod captured_addresses;
@@ -20,10 +19,10 @@ use std::sync::Arc;
 use anyhow::Result;
 use tokio::sync::Notify;
 use weft_host::{Host, Tasks};
+use weft_kubernetes_node::Webhook;
 use weft_telemetry::MetricsRegistry;
 
 use crate::config::Config;
-use crate::kubernetes::Webhook;
 use crate::ledger_keeper::LedgerKeeper;
 use crate::{Node, ShutdownSignals};
 use api::AdminApi;

@@ -15,6 +15,7 @@ use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_control::handlers::{self, HandlerDispatcher, WebhookClient};
 use weft_control::instances::InstanceManager;
 use weft_durable::{DurableCalls, DurableParts};
+use weft_kubernetes_node::{self as kubernetes, NetworkPolicies};
 use weft_mesh::{CallProxy, CallRouter, NetworkRules};
 use weft_net::endpoint::Dialer;
 use weft_peer::shared_limits::ShareExchange;
@@ -28,7 +29,6 @@ use weft_tls::ClientCertificate;
 use super::NodeContext;
 use super::auth::AuthComponents;
 use super::peers::Peers;
-use crate::kubernetes::{self, NetworkPolicies};
 
 /// The components of the two data planes: the broker for events, and the mesh for calls.
 pub(super) struct DataPlanes {
@@ -284,8 +284,14 @@ async fn start_kubernetes(
         );
         tasks.for_clients().spawn("Kubernetes service discovery", discovery);
     }
-    let policies = NetworkPolicies::start(config, name, host, &tasks.for_clients(), peers.view.clone(), metrics).await;
-    policies.context("kubernetes.network_policies")
+    if !(config.kubernetes.network_policies && config.kubernetes.services && config.access.service_accounts) {
+        return Ok(None);
+    }
+    let client_port = config.node.listen.port();
+    let tasks = tasks.for_clients();
+    let policies =
+        NetworkPolicies::start(&config.kubernetes, name, client_port, host, &tasks, peers.view.clone(), metrics);
+    Ok(Some(policies.await.context("kubernetes.network_policies")?))
 }
 
 /// The components that admit calls, and record denials.

@@ -18,12 +18,12 @@ use weft_cluster_routing::route;
 use weft_frontend_kafka::KafkaListener;
 use weft_frontend_thrift::{ThriftListener, ThriftTunnel};
 use weft_host::{BoxFuture, Host};
+use weft_kubernetes_node::Announcements;
 use weft_listener::{RequestsTarget, TcpCall, TcpFallback, TunnelBackend, TunnelRejection, TunnelTarget};
 use weft_mesh::{CallProxy, Http1Pool, TcpCaller, TcpConnection, TcpPath};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_tunnel::{AGENT_RELAY, KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
 
-use super::announcements::Announcements;
 use super::captured_addresses::CapturedAddressFeed;
 use super::destinations::{self, TunnelDestination};
 use super::instance_addresses::AddressVerifier;

@@ -45,6 +45,23 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
     ),
     ("sdk/rust", &["weft-batch", COMMON, "weft-proto"]),
     ("agent", &[COMMON, "weft-host", "weft-sdk", "weft-tls", "weft-tunnel"]),
+    ("kubernetes/base", &[COMMON, "weft-host", "weft-net"]),
+    // `weft inject` and the chart's commands do not link the node.
+    (
+        "kubernetes/cli",
+        &[
+            "weft-agent",
+            "weft-auth",
+            "weft-cli-base",
+            "weft-cli-client",
+            COMMON,
+            "weft-host",
+            "weft-kubernetes-base",
+            "weft-sdk",
+            "weft-telemetry",
+            "weft-tls",
+        ],
+    ),
     ("backup", &["weft-batch", COMMON, "weft-proto", "weft-sdk"]),
 ];
 
@@ -75,6 +92,7 @@ const NODE_LAYERS: &[(&str, &[&str])] = &[
     ("node/durable", &["weft-auth", "weft-broker", "weft-mesh", "weft-registry"]),
     ("node/peer", &["weft-broker", "weft-control", "weft-mesh", "weft-replicas", "weft-shard"]),
     ("node/control", &["weft-auth", "weft-broker", "weft-mesh", "weft-registry", "weft-replicas", "weft-shard"]),
+    ("kubernetes/node", &["weft-control", "weft-declarative", "weft-kubernetes-base", "weft-mesh", "weft-registry"]),
 ];
 
 /// The platform that releases are built for.
@@ -99,7 +117,9 @@ fn allowed_dependencies(directory: &str, crates: &[String]) -> Option<Vec<String
     let layers = match directory {
         _ if directory.starts_with("node/frontends/") => BELOW_FRONTENDS,
         // A node crate that is not listed gets only the foundation.
-        _ if directory.starts_with("node/") => find(NODE_LAYERS).unwrap_or_default(),
+        _ if directory.starts_with("node/") || directory.starts_with("kubernetes/") => {
+            find(NODE_LAYERS).unwrap_or_default()
+        }
         _ => return None,
     };
     let foundation = crates

@@ -173,7 +173,7 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area { paths: &["node/telemetry"], checks: &["observe", "faults --only why"], ..NONE },
     Area { paths: &["node/console"], checks: &["console"], ..NONE },
-    Area { paths: &["node/src/kubernetes", "node/injection"], checks: &[KUBERNETES], ..NONE },
+    Area { paths: &["kubernetes"], checks: &[KUBERNETES], ..NONE },
     Area { paths: &["node"], scenarios: "drain edges", seeds: true, checks: &["command-line", "observe"], ..NONE },
     // Code that everything uses.
     Area { paths: &["cluster/base", "proto", "proto/common", "stand-ins"], ..SAMPLE },
@@ -184,7 +184,7 @@ pub(super) const AREAS: &[Area] = &[
         checks: &["agents", "transparency"],
         ..NONE
     },
-    Area { paths: &["cli", "node/declarative"], checks: &["command-line"], ..NONE },
+    Area { paths: &["cli", "kubernetes/cli", "node/declarative"], checks: &["command-line"], ..NONE },
     Area {
         paths: &["backup"],
         scenarios: "backups mirrors",

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
-use weft_cli_kubernetes::lifecycle::PROBE_PORT;
 use weft_cluster_registry::registry::limits::POD_LISTENING_PORTS_MAX;
+use weft_kubernetes_cli::lifecycle::PROBE_PORT;
 
 use super::closed_sockets::{AF_INET, AF_INET6, socket_pair};
 

@@ -8,7 +8,7 @@ mod listening_ports;
 #[cfg(target_os = "linux")]
 mod notifications;
 mod pod;
-pub(crate) mod rules;
+mod rules;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -33,6 +33,13 @@ use weft_sdk::{HealthCheck, Token};
 /// The interval between reads of the token file.
 const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The rules that `weft cni` installs from outside a pod.
+#[cfg(target_os = "linux")]
+pub const PACKET_RULES: weft_kubernetes_cli::cni::PacketRules = weft_kubernetes_cli::cni::PacketRules {
+    install: rules::install,
+    open: |port| Ok(Box::new(rules::MarkerSender::new(port)?)),
+};
 
 pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Result<(), Failure> {
     check_ports(&args)?;
@@ -136,7 +143,7 @@ fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationT
     }
     let has_source_rules = cfg!(target_os = "linux") && rules::translates_sources(args);
     let source_rules = has_source_rules.then(|| rules::MarkerSender::new(args.listen.port().max(1))).transpose()?;
-    let probe_port = args.pod.pod_ip.map(|_| weft_cli_kubernetes::lifecycle::PROBE_PORT);
+    let probe_port = args.pod.pod_ip.map(|_| weft_kubernetes_cli::lifecycle::PROBE_PORT);
     let has_connections = args.capture.is_some() || !args.ports.is_empty() || args.serve_pod;
     Ok(Platform {
         rules: rules.map(|rules| Box::new(rules) as Box<dyn CaptureRules>),

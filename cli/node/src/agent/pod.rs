@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use weft_agent::{Agent, Pod, StrictPorts};
 use weft_cli_base::args::{self, PodFlags};
 use weft_cli_base::failure::Failure;
-use weft_cli_kubernetes::lifecycle::{self, Membership, PROBE_PORT, PodLifecycle};
 use weft_host::{Host, Tasks};
+use weft_kubernetes_cli::lifecycle::{self, Membership, PROBE_PORT, PodLifecycle};
 
 /// Returns the pod of `--serve-pod`.
 pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failure> {

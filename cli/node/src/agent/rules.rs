@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use weft_cli_base::args::Agent;
 use weft_cli_base::failure::Failure;
-use weft_cli_kubernetes::lifecycle::PROBE_PORT;
+use weft_kubernetes_cli::lifecycle::PROBE_PORT;
 
 use updates::Marker;
 pub(crate) use updates::MarkerSender;

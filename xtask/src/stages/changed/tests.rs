@@ -48,7 +48,7 @@ fn a_frontend_selects_its_dependents_and_its_own_scenarios_and_checks() {
 #[test]
 fn an_area_includes_checks_that_ci_does_not_run() -> Result<()> {
     let in_ci = Scope::sample(&workspace())?.checks;
-    for (path, check) in [("node/console/src/lib.rs", "console"), ("node/src/kubernetes/mod.rs", KUBERNETES)] {
+    for (path, check) in [("node/console/src/lib.rs", "console"), ("kubernetes/node/src/lib.rs", KUBERNETES)] {
         assert!(scope(&[path]).checks.contains(&check) && !in_ci.contains(&check), "{path}");
     }
     Ok(())

@@ -1,0 +1,276 @@
+//! Services whose pods have agents, from their first agent to their last.
+
+use weft_cluster_registry::registry::{claimed_addresses, is_draining};
+use weft_declarative::rehearse;
+use weft_proto::internal::v1::{PodAgent, RemoveInstance};
+
+use super::*;
+use crate::policies::PodFacts;
+
+const READY: &str = r#"{"ready": true}"#;
+const UNREADY: &str = r#"{"ready": false}"#;
+const TERMINATING: &str = r#"{"ready": false, "serving": true, "terminating": true}"#;
+
+/// The namespace `shop`, whose pod `pN` has the address `10.1.0.N`.
+struct Shop {
+    state: State,
+    services: Vec<Arc<Service>>,
+    slices: Vec<Arc<EndpointSlice>>,
+    pods: Vec<PodFacts>,
+    leaving_for: Duration,
+    /// Whether the nodes' health checks reach pods without an agent.
+    reaches_plain_pods: bool,
+}
+
+impl Shop {
+    fn new() -> Shop {
+        let state = RegistryState { level: 6, bootstrap_level: 6, ..registry(&[]).to_proto() };
+        Shop {
+            state: State::from_proto(state).expect("a good state"),
+            services: vec![service("cart", json!({}), json!([{"name": "web", "appProtocol": "http", "port": 81}]))],
+            slices: Vec::new(),
+            pods: Vec::new(),
+            leaving_for: Duration::ZERO,
+            reaches_plain_pods: true,
+        }
+    }
+
+    /// Adds a pod whose agent has these flags.
+    fn start(&mut self, number: u8, flags: &[&str]) {
+        let agent = json!({"name": "weft-agent", "restartPolicy": "Always", "args": flags});
+        let pod = json!({
+            "metadata": {"namespace": "shop", "name": format!("p{number}")},
+            "spec": {"serviceAccountName": "cart", "initContainers": [agent]},
+            "status": {"podIP": format!("10.1.0.{number}")},
+        });
+        self.pods.push(PodFacts::of(serde_json::from_value(pod).expect("a Pod")));
+    }
+
+    fn start_announced(&mut self, number: u8, is_strict: bool) {
+        self.start(number, &["--serve-pod"]);
+        self.announce("shop", number, number, is_strict);
+    }
+
+    fn announce(&mut self, namespace: &str, number: u8, host: u8, is_strict: bool) {
+        let agent = PodAgent {
+            namespace: namespace.into(),
+            pod: format!("p{number}"),
+            address: format!("10.1.0.{host}:7410"),
+            is_strict,
+            ..PodAgent::default()
+        };
+        self.apply(Command::AnnounceAgent(agent));
+    }
+
+    fn apply(&mut self, command: Command) {
+        rehearse(&mut self.state, command).expect("a valid command");
+    }
+
+    /// Sets the endpoints of `cart`, reconciles, and returns the number of registry writes.
+    fn select(&mut self, endpoints: &[(u8, &str)]) -> usize {
+        let endpoints = endpoints.iter().map(|(number, conditions)| {
+            let pod = json!({"kind": "Pod", "name": format!("p{number}")});
+            let conditions: Value = serde_json::from_str(conditions).expect("JSON");
+            json!({"addresses": [format!("10.1.0.{number}")], "targetRef": pod, "conditions": conditions})
+        });
+        let mut slice = EndpointSlice::clone(&slice("cart", "IPv4", endpoints.collect()));
+        slice.ports.iter_mut().for_each(|ports| ports.retain(|port| text(&port.name) == "web"));
+        self.slices = vec![Arc::new(slice)];
+        let writes: Vec<usize> = (0..4).map(|_| self.reconcile()).collect();
+        assert_eq!(writes[3], 0, "the registry keeps changing");
+        writes.iter().sum()
+    }
+
+    fn reconcile(&mut self) -> usize {
+        let registered = self.state.clone();
+        let agents = &Agents::join(self.pods.iter(), &registered);
+        let leaving_for = &|_: &ServiceKey| self.leaving_for;
+        let context = Context { labels: &|_, _| None, agents, tenancy: tenancy(&registered), leaving_for };
+        let wanted = DesiredState::of(&self.services, &self.slices, context);
+        assert_eq!(wanted.faults, BTreeMap::new());
+
+        let mut commands = Vec::from_iter(wanted.declarations(&registered).into_iter().map(Command::DeclareService));
+        let InstanceChanges { gone, put } = wanted.changes(&registered);
+        for mut put in put {
+            let instance = put.instance.get_or_insert_default();
+            instance.home = 1;
+            instance.healthy = instance.tls || self.reaches_plain_pods;
+            commands.push(Command::PutInstance(put));
+        }
+        commands
+            .extend(gone.iter().map(|id| Command::RemoveInstance(RemoveInstance { id: id.0, ..Default::default() })));
+        let writes = commands.len();
+        for command in commands {
+            let declaration =
+                |state: &State| state.service("shop", "http:cart").map(|it| it.record().declaration.clone());
+            let was_permissive = declaration(&self.state).flatten().is_some_and(|it| it.is_permissive);
+            self.apply(command);
+            assert!(!was_permissive || declaration(&self.state) != Some(None), "roles would end its connections");
+        }
+        writes
+    }
+
+    fn instances(&self) -> Vec<String> {
+        let describe = |instance: &Arc<InstanceRecord>| {
+            let claimed = String::from_iter(claimed_addresses(instance).map(|address| format!(" for {address}")));
+            let draining = if is_draining(instance) { " draining" } else { "" };
+            format!("{} {}{claimed}{draining}", instance.service, instance.address)
+        };
+        self.state.instances().filter(|instance| instance.namespace == "shop").map(describe).collect()
+    }
+
+    /// Returns `has_agents` and `is_permissive` of the service at the Service's address.
+    fn flags(&self) -> Option<(bool, bool)> {
+        let declaration = self.state.service_at("shop", "cart:81")?.record().declaration.as_ref()?;
+        Some((declaration.has_agents, declaration.is_permissive))
+    }
+}
+
+#[test]
+fn a_closed_port_that_serves_requests_is_never_a_tcp_service() {
+    for (protocol, is_strict, expected) in [
+        ("http", true, "http:pod_port.8081"),
+        ("grpc", true, "http:pod_port.8081"),
+        ("redis", true, "tcp:pod_port.8081"),
+        ("http", false, "tcp:pod_port.8081"),
+    ] {
+        let mut shop = Shop::new();
+        shop.services = vec![service("cart", json!({}), json!([{"name": "web", "appProtocol": protocol, "port": 81}]))];
+        shop.start_announced(1, is_strict);
+        shop.select(&[(1, UNREADY)]);
+        assert_eq!(shop.instances(), [format!("{expected} 10.1.0.1:7410 for 10.1.0.1:8081")], "{protocol}");
+        let service = shop.state.service("shop", expected).expect("registered");
+        assert_eq!(service.is_implicit(), expected.starts_with("http:"));
+
+        shop.select(&[(1, READY)]);
+        assert!(shop.state.service("shop", expected).is_none(), "{protocol}");
+    }
+}
+
+#[test]
+fn a_service_is_in_the_mesh_from_its_first_agent_to_its_last() {
+    let mut shop = Shop::new();
+    shop.start(1, &[]);
+    assert_eq!(shop.select(&[(1, READY)]), 0);
+
+    shop.start_announced(2, false);
+    shop.select(&[(1, READY), (2, UNREADY)]);
+    assert_eq!(shop.instances(), ["http:cart 10.1.0.1:8081", "tcp:pod_port.8081 10.1.0.2:7410 for 10.1.0.2:8081"]);
+    assert_eq!(shop.flags(), Some((true, true)));
+    assert_eq!(shop.select(&[(1, TERMINATING), (2, READY)]), 3);
+    assert_eq!(shop.instances(), ["http:cart 10.1.0.2:7410 for 10.1.0.2:8081"]);
+
+    shop.select(&[(1, READY), (2, TERMINATING)]);
+    assert_eq!(shop.instances(), ["http:cart 10.1.0.2:7410 for 10.1.0.2:8081 draining", "http:cart 10.1.0.1:8081"]);
+    shop.leaving_for = Duration::from_secs(3_600);
+    shop.select(&[]);
+    assert_eq!(shop.flags(), Some((true, true)), "a Service without pods stays");
+
+    shop.select(&[(2, READY)]);
+    for (seconds, flags, instances) in [(0, Some((true, true)), 1), (5, Some((false, true)), 1), (30, None, 0)] {
+        shop.leaving_for = Duration::from_secs(seconds);
+        shop.select(&[(1, READY)]);
+        assert_eq!((shop.flags(), shop.instances().len()), (flags, instances), "after {seconds} s");
+    }
+}
+
+#[test]
+fn callers_stay_outside_until_nodes_can_call_every_ready_pod() {
+    let mut shop = Shop { reaches_plain_pods: false, ..Shop::new() };
+    shop.start(1, &[]);
+    shop.start_announced(2, false);
+    for (plain, injected, has_agents) in [
+        (READY, UNREADY, false),
+        (READY, READY, false),
+        (TERMINATING, READY, true),
+        (READY, READY, false),
+        (READY, TERMINATING, false),
+    ] {
+        shop.select(&[(1, plain), (2, injected)]);
+        assert_eq!(shop.flags(), Some((has_agents, true)), "{plain} {injected}");
+    }
+}
+
+#[test]
+fn an_announcement_counts_only_for_its_own_pod_and_address() {
+    let mut shop = Shop::new();
+    shop.start_announced(1, false);
+    shop.start(2, &["--serve-pod"]);
+    shop.announce("bank", 2, 2, false);
+    shop.announce("shop", 2, 9, false);
+    shop.announce("shop", 9, 2, false);
+    shop.select(&[(1, READY), (2, READY), (3, READY)]);
+    assert_eq!(shop.instances(), ["http:cart 10.1.0.1:7410 for 10.1.0.1:8081"]);
+    assert_eq!(Agents::join(shop.pods.iter(), &shop.state).unmatched.len(), 3);
+}
+
+#[test]
+fn one_closed_port_or_foreign_instance_makes_roles_necessary() {
+    let mut shop = Shop::new();
+    shop.start_announced(1, false);
+    shop.start_announced(2, true);
+    shop.select(&[(1, READY), (2, UNREADY)]);
+    assert_eq!(shop.flags(), Some((true, false)));
+    shop.select(&[(1, READY)]);
+    assert_eq!(shop.flags(), Some((true, true)));
+
+    let instance = Some(InstanceRecord { address: "machine:80".into(), home: 1, ..InstanceRecord::default() });
+    let put = PutInstance { namespace: "shop".into(), service: "http:cart".into(), instance, ..Default::default() };
+    shop.apply(Command::PutInstance(put));
+    shop.select(&[(1, READY)]);
+    assert_eq!(shop.flags(), Some((true, false)));
+}
+
+#[test]
+fn a_pod_of_release_5_needs_no_annotation_to_keep_serving() {
+    let mut shop = Shop::new();
+    shop.start(1, &["--serve=http:cart=8081"]);
+    shop.select(&[(1, READY)]);
+    let record = shop.state.service("shop", "http:cart").expect("it is declared").record();
+    assert_eq!(record.declaration.clone().unwrap_or_default().servers, ["system:serviceaccount:shop:cart"]);
+    assert_eq!(shop.instances(), [""; 0]);
+}
+
+#[test]
+fn a_renamed_port_keeps_its_old_service_until_the_new_one_has_instances() {
+    let mut shop = Shop::new();
+    shop.start_announced(1, true);
+    shop.select(&[(1, READY)]);
+    shop.services = vec![service("cart", json!({}), json!([{"name": "web", "port": 81}]))];
+    for expected in ["http:cart", "tcp:cart", "tcp:cart"] {
+        shop.reconcile();
+        let service = shop.state.service_at("shop", "cart:81").expect("the alias stays");
+        assert_eq!((&*service.record().name, service.instances().len()), (expected, 1));
+        assert_eq!(shop.flags(), Some((true, false)));
+    }
+    assert!(shop.state.service("shop", "http:cart").is_none());
+}
+
+#[test]
+fn annotations_and_the_services_own_settings_decide_its_names() {
+    let names = |annotations: Value, spec: Value| {
+        let mut shop = Shop::new();
+        let metadata = json!({"namespace": "shop", "name": "cart", "annotations": annotations});
+        let cart = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a Service");
+        shop.services =
+            vec![Arc::new(cart), service("other", json!({"weft.dev/service": "cart"}), json!([{"port": 1}]))];
+        shop.start_announced(1, false);
+        shop.select(&[(1, READY)]);
+        let services = shop.state.services("shop").map(|service| service.record());
+        let in_mesh = services.filter(|record| record.declaration.as_ref().is_some_and(|it| it.has_agents));
+        String::from_iter(in_mesh.map(|record| record.name.clone()))
+    };
+    let port = |protocol: &str| json!([{"name": "web", "appProtocol": protocol, "port": 81}]);
+    for (annotations, spec, expected) in [
+        (json!({}), json!({"ports": port("https")}), "tcp:cart"),
+        (json!({}), json!({"ports": port("grpc")}), "cart.81"),
+        (json!({}), json!({"ports": port("http"), "clusterIP": "None"}), "http:cart"),
+        (json!({}), json!({"ports": [{"name": "web", "port": 81, "protocol": "UDP"}]}), ""),
+        (json!({}), json!({"ports": port("http"), "internalTrafficPolicy": "Local"}), ""),
+        (json!({}), json!({"ports": port("http"), "sessionAffinity": "ClientIP"}), "tcp:cart"),
+        (json!({"weft.dev/ports": "81=http:shop"}), json!({"ports": port("grpc")}), "http:shop"),
+        (json!({"weft.dev/inject": "false"}), json!({"ports": port("http")}), ""),
+    ] {
+        assert_eq!(names(annotations.clone(), spec.clone()), expected, "{annotations} {spec}");
+    }
+}

@@ -1,0 +1,198 @@
+//! Watches Services, EndpointSlices and Pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::{BoxStream, SelectAll};
+use prometheus_client::metrics::counter::Counter;
+use weft_proto::internal::v1::PodAgent;
+
+use super::agents::Agents;
+use super::desired::{Context, DesiredState, ServiceKey};
+use super::offer::PREFIX;
+use super::tenancy::Tenancy;
+use crate::Metrics;
+use crate::config::KubernetesConfig;
+use crate::policies::PodFacts;
+use weft_kubernetes_base::api::objects::{EndpointSlice, Labels, Pod, PodMetadata, Resource, Service, text};
+use weft_kubernetes_base::api::{ApiClient, Event, watch};
+
+/// The watched objects of the Kubernetes cluster.
+pub(super) struct ClusterWatch {
+    scopes: Vec<Scope>,
+    /// Each change has the index of its scope. A broken watch restarts automatically.
+    changes: SelectAll<BoxStream<'static, (usize, Change)>>,
+    errors: Counter,
+    uses_labels: bool,
+    serves_agents: bool,
+}
+
+enum Change {
+    Service(Event<Service>),
+    Slice(Event<EndpointSlice>),
+    Pod(Event<Pod>),
+    PodMetadata(Event<PodMetadata>),
+}
+
+/// The objects of one namespace, or of all.
+struct Scope {
+    namespace: Option<String>,
+    services: Watched<Service>,
+    slices: Watched<EndpointSlice>,
+    /// `None` if neither their labels nor their agents are needed.
+    pods: Option<Watched<PodFacts>>,
+}
+
+impl Scope {
+    /// Returns whether instances can be registered. Discovery continues without the pods if those cannot be listed.
+    fn is_read(&self) -> bool {
+        let awaits_pods = self.pods.as_ref().is_some_and(|pods| !pods.is_listed && !pods.has_failed);
+        self.services.is_listed && self.slices.is_listed && !awaits_pods
+    }
+}
+
+/// The last known objects of one kind.
+#[derive(Default)]
+struct Watched<K> {
+    /// By namespace and name.
+    objects: BTreeMap<(String, String), Arc<K>>,
+    is_listed: bool,
+    /// Whether any request has failed.
+    has_failed: bool,
+}
+
+fn key(object: &impl Resource) -> (String, String) {
+    let metadata = object.metadata();
+    (text(&metadata.namespace).to_owned(), text(&metadata.name).to_owned())
+}
+
+impl<T> Watched<T> {
+    /// `reduce` removes the parts of an object that discovery does not need.
+    fn apply<K: Resource>(&mut self, event: Event<K>, reduce: fn(K) -> T, namespace: Option<&str>, errors: &Counter) {
+        let added = match event {
+            Event::Listed(objects) => {
+                self.objects.clear();
+                self.is_listed = true;
+                objects
+            }
+            Event::Applied(object) => vec![object],
+            Event::Deleted(object) => return drop(self.objects.remove(&key(&object))),
+            Event::Failed(error) => {
+                errors.inc();
+                self.has_failed = true;
+                tracing::warn!(%error, namespace, "Kubernetes API request failed; keeping the last known {}", K::PLURAL);
+                return;
+            }
+            Event::Resumed => return,
+        };
+        for object in added {
+            self.objects.insert(key(&object), Arc::new(reduce(object)));
+        }
+    }
+}
+
+/// Drops annotations that discovery does not read. `kubectl apply` stores a copy of the object in one.
+fn reduce_service(mut service: Service) -> Service {
+    service
+        .metadata
+        .annotations
+        .iter_mut()
+        .for_each(|annotations| annotations.retain(|key, _| key.starts_with(PREFIX)));
+    service
+}
+
+impl ClusterWatch {
+    pub(super) fn watch(
+        client: &ApiClient,
+        config: &KubernetesConfig,
+        serves_agents: bool,
+        metrics: &Metrics,
+    ) -> ClusterWatch {
+        let mut scopes = Vec::new();
+        let mut changes = SelectAll::new();
+        for (index, namespace) in config.scopes().into_iter().enumerate() {
+            changes.push(watch(client, namespace).map(move |event| (index, Change::Service(event))).boxed());
+            changes.push(watch(client, namespace).map(move |event| (index, Change::Slice(event))).boxed());
+            if serves_agents {
+                changes.push(watch(client, namespace).map(move |event| (index, Change::Pod(event))).boxed());
+            } else if config.pod_labels {
+                changes.push(watch(client, namespace).map(move |event| (index, Change::PodMetadata(event))).boxed());
+            }
+            scopes.push(Scope {
+                namespace: namespace.map(str::to_owned),
+                services: Watched::default(),
+                slices: Watched::default(),
+                pods: (serves_agents || config.pod_labels).then(Watched::default),
+            });
+        }
+        ClusterWatch { scopes, changes, errors: metrics.errors.clone(), uses_labels: config.pod_labels, serves_agents }
+    }
+
+    /// Waits for the next change, and applies it. Cancelling loses no change.
+    pub(super) async fn changed(&mut self) {
+        let Some((index, change)) = self.changes.next().await else { return std::future::pending().await };
+        let Scope { namespace, services, slices, pods } = &mut self.scopes[index];
+        let namespace = namespace.as_deref();
+        match change {
+            Change::Service(event) => services.apply(event, reduce_service, namespace, &self.errors),
+            Change::Slice(event) => slices.apply(event, |slice| slice, namespace, &self.errors),
+            Change::Pod(event) => pods.get_or_insert_default().apply(event, PodFacts::of, namespace, &self.errors),
+            Change::PodMetadata(event) => {
+                let facts = |pod: PodMetadata| PodFacts::of(Pod { metadata: pod.metadata, ..Pod::default() });
+                pods.get_or_insert_default().apply(event, facts, namespace, &self.errors);
+            }
+        }
+    }
+
+    /// Returns the desired state of the namespaces that have been read, and the announcements there that match no pod. Returns
+    /// `None` while a watch of all namespaces has not been read.
+    pub(super) fn wanted(
+        &self,
+        tenancy: Tenancy<'_>,
+        leaving_for: &dyn Fn(&ServiceKey) -> Duration,
+    ) -> Option<(DesiredState, Vec<PodAgent>)> {
+        // Without their pods, agents would seem to be gone.
+        let mut declarations = tenancy.registered.services_all().flat_map(|service| &service.record().declaration);
+        let has_agents = tenancy.registered.pod_agents().next().is_some() || declarations.any(|it| it.is_implicit);
+        let needs_pods = self.serves_agents && has_agents;
+        let is_read = |scope: &&Scope| scope.is_read() && (!needs_pods || scope.pods.iter().any(|pods| pods.is_listed));
+        let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(is_read);
+        let unread: BTreeSet<String> =
+            unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
+
+        let services: Vec<_> = read.iter().flat_map(|scope| scope.services.objects.values()).cloned().collect();
+        let mut slices: Vec<_> = read.iter().flat_map(|scope| scope.slices.objects.values()).cloned().collect();
+        let pods = read.iter().flat_map(|scope| &scope.pods).flat_map(|pods| pods.objects.values());
+        let agents = Agents::join(pods.map(Arc::as_ref), tenancy.registered);
+        for slice in &mut slices {
+            agents.complete(slice);
+        }
+        let unmatched = agents.unmatched.iter().copied().filter(|agent| !unread.contains(&agent.namespace));
+        let unmatched = unmatched.cloned().collect();
+
+        let labels = |namespace: &str, pod: &str| self.labels(namespace, pod);
+        let mut wanted =
+            DesiredState::of(&services, &slices, Context { labels: &labels, agents: &agents, tenancy, leaving_for });
+        wanted.unread = unread;
+        Some((wanted, unmatched))
+    }
+
+    fn labels(&self, namespace: &str, pod: &str) -> Option<Labels> {
+        let scope = self.scopes.iter().find(|scope| scope.namespace.as_ref().is_none_or(|own| own == namespace))?;
+        let (Some(pods), true) = (&scope.pods, self.uses_labels) else { return Some(Labels::new()) };
+        let pod = pods.objects.get(&(namespace.to_owned(), pod.to_owned()))?;
+        Some(pod.labels.clone())
+    }
+
+    /// Returns a fault for each scope whose Services can be listed, but not its pods.
+    pub(super) fn pod_faults(&self) -> impl Iterator<Item = (String, String)> {
+        let lacks_pods = |scope: &&Scope| scope.is_read() && scope.pods.as_ref().is_some_and(|pods| !pods.is_listed);
+        self.scopes.iter().filter(lacks_pods).map(|scope| {
+            let remedy = "they cannot be listed, so their labels do not become instance metadata; allow the nodes to list and \
+                 watch pods, or set kubernetes.pod_labels to false";
+            (format!("the pods of {}", scope.namespace.as_deref().unwrap_or("all namespaces")), remedy.to_owned())
+        })
+    }
+}

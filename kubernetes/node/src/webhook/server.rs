@@ -1,0 +1,102 @@
+//! The webhook's HTTPS port. Anyone may connect, because a managed API server is not a pod, and has no client certificate.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Listener, Tasks};
+use weft_kubernetes_base::injection::{AgentSettings, Mode};
+use weft_tls::ServerTls;
+
+use super::review::ReviewRequest;
+use super::{Webhook, WebhookMetrics};
+
+/// The API server accepts requests of up to 3 MiB.
+const BODY_BYTES_MAX: usize = 3 << 20;
+/// The bodies of all connections take at most 192 MiB. At the limit, a new connection displaces an old one.
+const LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 65, handshakes_max: 64 };
+const HEADERS_BYTES_MAX: usize = 16 << 10;
+/// The time limit for a whole connection. The API server gives up sooner.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
+
+const NOT_FINALIZED: &str = "Weft's upgrade is not finalized: run `weft cluster upgrade finalize`";
+
+type Rejection = (StatusCode, String);
+
+pub(super) struct WebhookServer {
+    pub(super) webhook: Webhook,
+    pub(super) tls: Arc<ServerTls>,
+    pub(super) metrics: WebhookMetrics,
+}
+
+impl WebhookServer {
+    pub(super) fn serve(self, listener: Box<dyn Listener>, tasks: &Tasks, stop: CancellationToken) {
+        let server = Arc::new(self);
+        let acceptor = Acceptor::new("webhook", listener, LIMITS, AcceptMetrics::default(), stop);
+        let serving = acceptor.serve(tasks.clone(), "webhook connection", move |connection, permit, _| {
+            let server = server.clone();
+            async move {
+                let remote = connection.remote;
+                // The whole exchange counts as a handshake, so slow clients cannot lock the API server out.
+                if let Some(Err(error)) = permit.handshake(CONNECTION_TIMEOUT, server.exchange(connection)).await {
+                    tracing::debug!(%remote, %error, "a webhook connection failed");
+                }
+            }
+        });
+        tasks.spawn("webhook accept", serving);
+    }
+
+    /// Serves one request. An idle connection would lead the API server to this node after it has left the Service.
+    async fn exchange(&self, connection: Connection) -> anyhow::Result<()> {
+        let (io, _) = self.tls.accept(Bytes::new(), connection.io).await?;
+        let service = service_fn(|request| async move {
+            let (status, media_type, body) = match self.respond(request).await {
+                Ok(review) => (StatusCode::OK, "application/json", review.to_string()),
+                Err((status, reason)) => (status, "text/plain; charset=utf-8", reason),
+            };
+            let mut response = Response::new(body);
+            *response.status_mut() = status;
+            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+            Ok::<_, Infallible>(response)
+        });
+        let mut server = http1::Builder::new();
+        server.keep_alive(false).max_buf_size(HEADERS_BYTES_MAX);
+        Ok(server.serve_connection(TokioIo::new(io), service).await?)
+    }
+
+    async fn respond(&self, request: Request<Incoming>) -> Result<Value, Rejection> {
+        // A review does not have the labels of its namespace, so the chart registers one path for each mode.
+        let mode = match (request.method(), request.uri().path()) {
+            (&Method::POST, "/permissive") => Mode::Permissive,
+            (&Method::POST, "/strict") => Mode::Strict,
+            _ => return Err((StatusCode::NOT_FOUND, "use POST /permissive or POST /strict".into())),
+        };
+        let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await.map_err(|error| {
+            (StatusCode::BAD_REQUEST, format!("cannot read a review of at most {BODY_BYTES_MAX} bytes: {error}"))
+        })?;
+        let review = ReviewRequest::parse(&body.to_bytes())
+            .map_err(|error| (StatusCode::BAD_REQUEST, format!("the request is not an AdmissionReview: {error}")))?;
+        let settings = match self.webhook.client_ca().await {
+            _ if self.webhook.awaits_finalization() => Err(NOT_FINALIZED.to_owned()),
+            Ok(ca_pem) => Ok(AgentSettings {
+                limit_ranges: self.webhook.limit_ranges(&review.namespace).await,
+                ..self.webhook.config.webhook.agent_settings(mode, ca_pem)
+            }),
+            Err(error) => Err(format!("{error:#}")),
+        };
+
+        let (result, response) = review.respond(settings);
+        self.metrics.count_admission(result);
+        Ok(response)
+    }
+}
