@@ -26,8 +26,6 @@ use weft_tunnel::{TunnelRequest, TunnelResponse};
 use crate::nodes::{NodeDialer, RESPONSE_TIMEOUT, TunnelError};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between attempts while the cluster is below feature level 6.
-const UPGRADE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a control connection has ended, in case nodes keep closing it.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// The seconds between pings while no request waits. Otherwise there is one each second.
@@ -46,7 +44,6 @@ pub(crate) struct ControlConnection {
     /// The token of the last attempt to connect. Each attempt notifies it.
     attempted: watch::Sender<String>,
     attempt_wanted: Notify,
-    is_unsupported: AtomicBool,
     /// Whether a node that works has declined the last attempt. Tunnels may be possible then.
     is_declined: AtomicBool,
     /// The addresses that may lead into the mesh, once a node has listed them.
@@ -143,7 +140,6 @@ impl ControlConnection {
             last_id: AtomicU64::new(0),
             attempted: watch::Sender::default(),
             attempt_wanted: Notify::new(),
-            is_unsupported: AtomicBool::new(false),
             is_declined: AtomicBool::new(false),
             captured: watch::Sender::new(None),
         }
@@ -262,7 +258,7 @@ impl ControlConnection {
         loop {
             let session = self.current();
             let has_failed = has_waited && *attempted.borrow() == *self.nodes.token.borrow();
-            if session.is_some() || has_failed || self.is_unsupported.load(Ordering::Relaxed) {
+            if session.is_some() || has_failed {
                 return session;
             }
             self.attempt_wanted.notify_one();
@@ -277,7 +273,6 @@ impl ControlConnection {
         loop {
             let token = tokens.borrow_and_update().clone();
             let opened = self.nodes.open_control(token.clone()).await;
-            self.is_unsupported.store(matches!(opened, Err(TunnelError::UnknownDestination(_))), Ordering::Relaxed);
             let is_declined = matches!(opened, Err(TunnelError::UnknownDestination(_) | TunnelError::Rejected(_)));
             self.is_declined.store(is_declined, Ordering::Relaxed);
             let next_attempt = async {
@@ -307,8 +302,7 @@ impl ControlConnection {
             _ => {}
         }
         self.attempted.send_replace(token);
-        let pause = if self.is_unsupported.load(Ordering::Relaxed) { UPGRADE_POLL_INTERVAL } else { RETRY_INTERVAL };
-        let _ = timeout(pause, self.attempt_wanted.notified()).await;
+        let _ = timeout(RETRY_INTERVAL, self.attempt_wanted.notified()).await;
     }
 
     /// Ends the workload's connections that depend on `token`.

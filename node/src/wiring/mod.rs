@@ -72,7 +72,6 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
         config: config.kubernetes.clone(),
         certificate: config.tls.clone(),
         registry: peers.registry.clone(),
-        stored_level: storage.identity().level,
     };
     webhook.start(&tasks.for_clients(), &metrics, reload.clone(), stopping.listeners.clone()).await?;
     let (client_listener, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);

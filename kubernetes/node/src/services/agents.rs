@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::{ADDRESSES_KEY, State, names};
 use weft_common::instance_metadata::GRANTS_KEY;
 use weft_proto::internal::v1::{PodAgent, PutInstance};
@@ -16,7 +15,7 @@ use weft_kubernetes_base::api::objects::{EndpointSlice, ObjectReference, is_tcp,
 /// The namespace and name of a pod.
 pub(super) type PodKey<'a> = (&'a str, &'a str);
 
-/// The pods that discovery knows. Empty if it watches none, or the feature level is too low.
+/// The pods that discovery knows. Empty if it watches none.
 #[derive(Default)]
 pub(super) struct Agents<'a> {
     pods: BTreeMap<PodKey<'a>, &'a PodFacts>,
@@ -46,12 +45,8 @@ pub(super) enum Server<'a> {
 
 impl<'a> Agents<'a> {
     pub(super) fn join(pods: impl Iterator<Item = &'a PodFacts>, registered: &'a State) -> Agents<'a> {
-        let mut agents = Agents::default();
-        if !registered.supports(Feature::PodAgents) {
-            return agents;
-        }
-
-        agents.pods = pods.map(|pod| ((&*pod.namespace, &*pod.name), pod)).collect();
+        let pods = pods.map(|pod| ((&*pod.namespace, &*pod.name), pod)).collect();
+        let mut agents = Agents { pods, ..Agents::default() };
         for agent in registered.pod_agents() {
             let key = (&*agent.namespace, &*agent.pod);
             let ip = agent.address.parse::<SocketAddr>().map(|address| address.ip());

@@ -39,11 +39,10 @@ impl Announcements {
             );
             return Err(error(ErrorCode::FailedPrecondition, message));
         }
-        let state = self.registry.state();
 
         let agent = PodAgent { namespace: namespace.to_owned(), pod: pod.to_owned(), announced_ms: 0, ..announced };
         let is_same = |known: &PodAgent| PodAgent { announced_ms: 0, ..known.clone() } == agent;
-        if state.pod_agents_at(namespace, &agent.address).any(is_same) {
+        if self.registry.state().pod_agents_at(namespace, &agent.address).any(is_same) {
             return Ok(());
         }
         // The callers of a permissive pod that nodes cannot reach must keep connecting directly. A strict pod refuses that anyway.

@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::{Service as RegisteredService, State};
 use weft_proto::internal::v1::{
@@ -171,9 +170,6 @@ impl DesiredState {
         }
         let endpoints = endpoints::of_port(source.service, source.slices, &offer.port);
         offer.servers.extend(source.registering_principals(&offer, &endpoints, context.agents));
-        if !offer.servers.is_empty() {
-            tenancy.registered.require(Feature::Workloads).map_err(|error| error.message)?;
-        }
         let origin = &source.origin();
         if let Err(denial) = tenancy.place(namespace, &mut offer) {
             // A fault would keep the instances that the Service already has there.
@@ -199,7 +195,7 @@ impl DesiredState {
             declaration.origins.push(origin.to_owned());
             declaration.is_implicit = offer.implicit_port.is_some();
             declaration.routes.extend(routes);
-            declaration.aliases.extend(tenancy.aliases(namespace, &offer));
+            declaration.aliases.extend(offer.aliases_from(namespace).cloned());
             declaration.servers.extend(offer.servers.iter().cloned());
         }
         Ok(())

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use tokio::time::Instant;
-use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::command;
 use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
 use weft_control::instances::InstanceManager;
@@ -247,9 +246,6 @@ impl Reconciler<'_> {
     /// is removed. Returns the errors by service.
     async fn declare(&self, wanted: &DesiredState) -> Vec<(String, String)> {
         let state = self.registry.state();
-        if !state.supports(Feature::DeclaredServices) {
-            return Vec::new();
-        }
         let own = &self.registry.node_caller();
         let results = futures::stream::iter(wanted.declarations(&state)).map(|declare| async move {
             let service = declare.service.clone();

@@ -144,6 +144,12 @@ impl<'a> ServiceOffer<'a> {
         AnnotatedSettings::parse(&self.settings, &others)
     }
 
+    /// Returns the aliases that the offer gets if its Service is in the Kubernetes namespace `own`.
+    pub(super) fn aliases_from(&self, own: &str) -> impl Iterator<Item = &String> {
+        let is_at_home = names::namespace_or_default(&self.instance.namespace) == own;
+        self.aliases.iter().filter(move |alias| is_at_home || alias.contains(['.', '[']))
+    }
+
     /// Returns a checked registration for each service, with a placeholder address, so that errors show before there is an endpoint.
     pub(super) fn templates(&self) -> Result<Vec<PutInstance>, String> {
         let template = |name: &String| {

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::State;
 use weft_declarative::{
     Entries, ServiceSettings, Setting, SettingError, Value, keys_of, parse_annotation, read_section, rehearse,
@@ -110,8 +109,6 @@ impl AnnotatedSettings {
         if controlled.is_empty() {
             return Ok(None);
         }
-        // A lower level cannot record the keys, so a removed annotation would leave its setting behind.
-        registry.require(Feature::DeclaredServices).map_err(|error| error.message)?;
 
         let current = ServiceSettings::of(record);
         let mut entries = write_section(&current);

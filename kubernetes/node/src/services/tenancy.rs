@@ -1,7 +1,7 @@
 //! The limits of annotations. Whoever can edit a Service must not gain what requires `admin`, or reach into another team's namespace.
 
 use weft_cluster_base::Feature;
-use weft_cluster_registry::registry::{State, names};
+use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::ServiceDeclaration;
 
 use super::offer::{PREFIX, ServiceOffer};
@@ -84,15 +84,6 @@ impl Tenancy<'_> {
             "{} is public, so {PREFIX}host and {PREFIX}path cannot change its routes: an administrator must set them first",
             service.record().name
         ))
-    }
-
-    /// Returns the aliases that an offer from the Kubernetes namespace `own` gets.
-    pub(super) fn aliases(self, own: &str, offer: &ServiceOffer<'_>) -> Vec<String> {
-        if !self.registered.supports(Feature::Workloads) {
-            return Vec::new();
-        }
-        let is_at_home = names::namespace_or_default(&offer.instance.namespace) == own;
-        offer.aliases.iter().filter(|alias| is_at_home || alias.contains(['.', '['])).cloned().collect()
     }
 
     /// Returns a warning if a service pools several Kubernetes namespaces, and nobody has chosen that.

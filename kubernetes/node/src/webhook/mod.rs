@@ -20,7 +20,6 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use weft_cluster_base::Feature;
 use weft_host::{Host, Tasks};
 use weft_kubernetes_base::injection;
 use weft_kubernetes_base::injection::object::items;
@@ -69,8 +68,6 @@ pub struct Webhook {
     /// The node's own certificate, which outlives any rotation of the client CA.
     pub certificate: TlsConfig,
     pub registry: RegistryHandle,
-    /// The feature level of the data directory, which is known without a quorum.
-    pub stored_level: u32,
 }
 
 impl Webhook {
@@ -101,11 +98,6 @@ impl Webhook {
         tasks.spawn("CA certificates in Kubernetes", CaPublisher::new(self.clone()).run(metrics.ca_faults.clone()));
         WebhookServer { webhook: self, tls, metrics }.serve(listener, tasks, stop);
         Ok(())
-    }
-
-    /// Returns whether the cluster is known to reject the agents of the patch. A new cluster has no level yet.
-    fn awaits_finalization(&self) -> bool {
-        (1..Feature::PodAgents.level()).contains(&self.registry.state().level().max(self.stored_level))
     }
 
     /// Returns no LimitRanges if they cannot be read, because most pods need none to be admitted.

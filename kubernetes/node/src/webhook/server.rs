@@ -29,8 +29,6 @@ const HEADERS_BYTES_MAX: usize = 16 << 10;
 /// The time limit for a whole connection. The API server gives up sooner.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-const NOT_FINALIZED: &str = "Weft's upgrade is not finalized: run `weft cluster upgrade finalize`";
-
 type Rejection = (StatusCode, String);
 
 pub(super) struct WebhookServer {
@@ -87,7 +85,6 @@ impl WebhookServer {
         let review = ReviewRequest::parse(&body.to_bytes())
             .map_err(|error| (StatusCode::BAD_REQUEST, format!("the request is not an AdmissionReview: {error}")))?;
         let settings = match self.webhook.client_ca().await {
-            _ if self.webhook.awaits_finalization() => Err(NOT_FINALIZED.to_owned()),
             Ok(ca_pem) => Ok(AgentSettings {
                 limit_ranges: self.webhook.limit_ranges(&review.namespace).await,
                 ..self.webhook.config.webhook.agent_settings(mode, ca_pem)

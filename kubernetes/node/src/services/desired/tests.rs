@@ -87,7 +87,7 @@ fn registry(put: &[PutInstance]) -> State {
     };
     let state = RegistryState {
         cluster_id: 1,
-        level: 3,
+        level: 6,
         shards_total: 1,
         nodes: vec![NodeRecord { id: 1, name: "n1".into(), ..Default::default() }],
         services: names.into_iter().map(service).collect(),

@@ -24,7 +24,7 @@ struct Shop {
 
 impl Shop {
     fn new() -> Shop {
-        let state = RegistryState { level: 6, bootstrap_level: 6, ..registry(&[]).to_proto() };
+        let state = RegistryState { bootstrap_level: 6, ..registry(&[]).to_proto() };
         Shop {
             state: State::from_proto(state).expect("a good state"),
             services: vec![service("cart", json!({}), json!([{"name": "web", "appProtocol": "http", "port": 81}]))],

@@ -154,13 +154,3 @@ fn services_share_settings_unless_they_conflict() {
     assert_eq!(settings_of(&state, "shop.Cart"), r#"idempotent_methods = ["shop.Cart/Get"]"#);
     assert_eq!(settings_of(&state, "shop.Stock"), r#"idempotent_methods = ["shop.Stock/Get", "shop.Stock/Count"]"#);
 }
-
-#[test]
-fn settings_wait_for_feature_level_3() {
-    let state = State::from_proto(RegistryState { level: 2, ..registry(&[]).to_proto() }).expect("a good state");
-    let configurations = unlabelled(&[cart("cart", &[("timeout", "5s")])], &[]).configurations(&state);
-    assert!(
-        matches!(&configurations[..], [(_, Err(fault))] if fault.contains("feature level 3")),
-        "{configurations:?}"
-    );
-}

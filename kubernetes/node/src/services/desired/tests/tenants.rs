@@ -6,7 +6,7 @@ use weft_proto::v1::Policy;
 use super::*;
 
 fn cluster(bootstrap_level: u32) -> State {
-    State::from_proto(RegistryState { level: 5, bootstrap_level, ..registry(&[]).to_proto() }).expect("a good state")
+    State::from_proto(RegistryState { bootstrap_level, ..registry(&[]).to_proto() }).expect("a good state")
 }
 
 /// A Service `cart` for `http:cart`, with these further annotations.
