@@ -6,6 +6,7 @@
 
 mod config;
 mod metrics;
+mod objects;
 mod policies;
 mod services;
 mod webhook;

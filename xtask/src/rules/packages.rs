@@ -45,7 +45,7 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
     ),
     ("sdk/rust", &["weft-batch", COMMON, "weft-proto"]),
     ("agent", &[COMMON, "weft-host", "weft-sdk", "weft-tls", "weft-tunnel"]),
-    ("kubernetes/base", &[COMMON, "weft-host", "weft-net"]),
+    ("kubernetes/base", &[COMMON]),
     // `weft inject` and the chart's commands do not link the node.
     (
         "kubernetes/cli",

@@ -7,7 +7,6 @@ mod object_sets;
 mod status;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -18,13 +17,11 @@ use tracing::Instrument;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::server::Target;
 use weft_cli_client::apply::{ObjectSet, OwnedObject};
-use weft_host::disk::OsDisk;
-use weft_host::production::Production;
-use weft_kubernetes_base::api::ApiError;
+use weft_kubernetes_base::api::{ApiError, Event};
 use weft_sdk::Client;
 use weft_telemetry::{LogConfig, start_log};
 
-use self::object_sets::ObjectSetApi;
+use self::object_sets::set_status;
 use self::status::Outcome;
 
 /// Keeps a deleted set until its objects are deleted.
@@ -40,8 +37,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Runs until SIGTERM. If `namespaces` is not empty, the sets of all others are rejected.
 pub async fn run(namespaces: &[String], target: &Target) -> Result<(), Failure> {
     start_log(&LogConfig::default()).map_err(Failure::invalid)?;
-    let api = ObjectSetApi::new(Arc::new(Production::new(Arc::new(OsDisk))));
-    let controller = Controller { api, client: target.lazy_client(REQUEST_TIMEOUT)?, namespaces };
+    let controller = Controller { client: target.lazy_client(REQUEST_TIMEOUT)?, namespaces };
     let mut terminate = signal(SignalKind::terminate())?;
     // A pass may be dropped at any point, because a set claims its objects before it changes them.
     tokio::select! {
@@ -52,26 +48,22 @@ pub async fn run(namespaces: &[String], target: &Target) -> Result<(), Failure> 
 }
 
 struct Controller<'a> {
-    api: ObjectSetApi,
     client: Client,
     namespaces: &'a [String],
 }
 
 impl Controller<'_> {
     async fn follow(&self) {
-        let mut changes = self.api.changed_namespaces();
+        let mut changes = object_sets::changed_namespaces();
         // The time of the next pass of each namespace that has sets.
         let mut schedule = BTreeMap::<String, Instant>::new();
         loop {
             let next = schedule.iter().min_by_key(|(_, due)| **due).map(|(namespace, due)| (namespace.clone(), *due));
             let due = next.as_ref().map_or_else(|| Instant::now() + RESYNC_INTERVAL, |(_, due)| *due);
             tokio::select! {
-                Some(changed) = changes.next() => match changed {
-                    Ok(namespaces) => for namespace in namespaces {
-                        let soon = Instant::now() + BATCH_INTERVAL;
-                        schedule.entry(namespace).and_modify(|due| *due = soon.min(*due)).or_insert(soon);
-                    },
-                    Err(error) => tracing::warn!("cannot watch ObjectSets: {error}"),
+                Some(change) = changes.next() => for namespace in affected_namespaces(change) {
+                    let soon = Instant::now() + BATCH_INTERVAL;
+                    schedule.entry(namespace).and_modify(|due| *due = soon.min(*due)).or_insert(soon);
                 },
                 () = sleep_until(due) => if let Some((namespace, _)) = next {
                     match self.reconcile_namespace(&namespace).await {
@@ -85,7 +77,7 @@ impl Controller<'_> {
 
     /// Returns the time until the next pass, or `None` if the namespace has no sets.
     async fn reconcile_namespace(&self, namespace: &str) -> Option<Duration> {
-        let mut sets = match self.api.list(namespace).await {
+        let mut sets = match object_sets::list(namespace).await {
             Ok(sets) => sets,
             Err(error) => {
                 tracing::warn!(namespace, "cannot list ObjectSets: {error}");
@@ -123,7 +115,7 @@ impl Controller<'_> {
         let is_deleted = !set["metadata"]["deletionTimestamp"].is_null();
         let mut owned = status::owned(set);
         if is_deleted && owned.is_empty() {
-            return self.set_finalizer(set, false).await.map(|()| RESYNC_INTERVAL);
+            return set_finalizer(set, false).await.map(|()| RESYNC_INTERVAL);
         }
         let is_applied = status::is_applied(set);
         let declared =
@@ -139,9 +131,9 @@ impl Controller<'_> {
             Err(failure) => Outcome::NotPlanned(failure),
             Ok(plan) => {
                 if !is_deleted {
-                    self.set_finalizer(set, true).await?;
+                    set_finalizer(set, true).await?;
                 }
-                self.set_status(set, status::with_objects(set, &plan.claimed)).await?;
+                set_status(set, status::with_objects(set, &plan.claimed)).await?;
                 match plan.execute(&self.client).await {
                     Ok(()) => {
                         let warnings = plan.warnings().to_vec();
@@ -159,23 +151,30 @@ impl Controller<'_> {
         if status != set["status"] && matches!(outcome, Outcome::NotPlanned(_) | Outcome::Interrupted(_)) {
             tracing::warn!("{}", status["conditions"][0]["message"].as_str().unwrap_or_default());
         }
-        self.set_status(set, status).await?;
+        set_status(set, status).await?;
         Ok(if outcome.is_temporary() { RETRY_INTERVAL } else { RESYNC_INTERVAL })
     }
+}
 
-    async fn set_status(&self, set: &mut Value, status: Value) -> Result<(), ApiError> {
-        if status == set["status"] { Ok(()) } else { self.api.set_status(set, status).await }
-    }
-
-    async fn set_finalizer(&self, set: &mut Value, is_wanted: bool) -> Result<(), ApiError> {
-        let mut finalizers = set["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
-        if finalizers.iter().any(|finalizer| finalizer == FINALIZER) == is_wanted {
-            return Ok(());
+fn affected_namespaces(change: Event<String>) -> Vec<String> {
+    match change {
+        Event::Listed(namespaces) => namespaces,
+        Event::Applied(namespace) | Event::Deleted(namespace) => vec![namespace],
+        Event::Failed(error) => {
+            tracing::warn!("cannot watch ObjectSets: {error}");
+            Vec::new()
         }
-        finalizers.retain(|finalizer| finalizer != FINALIZER);
-        finalizers.extend(is_wanted.then(|| FINALIZER.into()));
-        self.api.set_finalizers(set, finalizers).await
     }
+}
+
+async fn set_finalizer(set: &mut Value, is_wanted: bool) -> Result<(), ApiError> {
+    let mut finalizers = set["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    if finalizers.iter().any(|finalizer| finalizer == FINALIZER) == is_wanted {
+        return Ok(());
+    }
+    finalizers.retain(|finalizer| finalizer != FINALIZER);
+    finalizers.extend(is_wanted.then(|| FINALIZER.into()));
+    object_sets::set_finalizers(set, finalizers).await
 }
 
 fn name_of(set: &Value) -> String {

@@ -1,94 +1,52 @@
 //! Reads and updates ObjectSets, the custom resources in which teams declare their objects.
 
-use std::sync::Arc;
-
-use futures::StreamExt;
 use futures::stream::BoxStream;
-use http::Method;
-use serde::Deserialize;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
-use weft_host::Host;
+use weft_kubernetes_base::api::{ApiError, Event, client, watch};
 
-use weft_kubernetes_base::api::objects::{ObjectMeta, Resource, text};
-use weft_kubernetes_base::api::{ApiClient, ApiError, Event, watch};
-
-/// The part of an ObjectSet that its watch needs.
-#[derive(Deserialize)]
-struct Watched {
-    metadata: ObjectMeta,
+fn resource() -> ApiResource {
+    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("weft.dev", "v1alpha1", "ObjectSet"), "objectsets")
 }
 
-impl Resource for Watched {
-    const API_PATH: &str = "/apis/weft.dev/v1alpha1";
-    const PLURAL: &str = "objectsets";
-    const IS_METADATA: bool = true;
-
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
+async fn sets_of(namespace: &str) -> Result<Api<DynamicObject>, ApiError> {
+    Ok(Api::namespaced_with(client().await?, namespace, &resource()))
 }
 
-/// A client for the ObjectSets of the Kubernetes cluster that this process runs in.
-pub(super) struct ObjectSetApi(ApiClient);
-
-impl ObjectSetApi {
-    /// Uses the pod's service account.
-    pub(super) fn new(host: Arc<dyn Host>) -> ObjectSetApi {
-        ObjectSetApi(ApiClient::new(host))
-    }
-
-    /// Returns the endless stream of the namespaces in which sets may have changed. It starts with all that have any, and
-    /// continues after an error.
-    pub(super) fn changed_namespaces(&self) -> BoxStream<'static, Result<Vec<String>, ApiError>> {
-        let namespace = |set: &Watched| text(&set.metadata.namespace).to_owned();
-        let changes = watch::<Watched>(&self.0, None).map(move |event| match event {
-            Event::Listed(sets) => Ok(sets.iter().map(namespace).collect()),
-            Event::Applied(set) | Event::Deleted(set) => Ok(vec![namespace(&set)]),
-            Event::Resumed => Ok(Vec::new()),
-            Event::Failed(error) => Err(error),
-        });
-        changes.boxed()
-    }
-
-    /// Returns the current sets of a namespace.
-    ///
-    /// # Errors
-    /// The request failed.
-    pub(super) async fn list(&self, namespace: &str) -> Result<Vec<Value>, ApiError> {
-        match self.0.get::<Value>(&collection(namespace)).await?.map(|mut list| list["items"].take()) {
-            Some(Value::Array(sets)) => Ok(sets),
-            _ => Ok(Vec::new()),
-        }
-    }
-
-    /// Replaces the status of `set`, and updates `set` with the response.
-    ///
-    /// # Errors
-    /// The request failed, for example because the set has changed since it was read.
-    pub(super) async fn set_status(&self, set: &mut Value, status: Value) -> Result<(), ApiError> {
-        let mut changed = set.clone();
-        changed["status"] = status;
-        *set = self.0.write(Method::PUT, &format!("{}/status", path(set)), &changed).await?;
-        Ok(())
-    }
-
-    /// Like [`ObjectSetApi::set_status`], for the finalizers.
-    ///
-    /// # Errors
-    /// The request failed.
-    pub(super) async fn set_finalizers(&self, set: &mut Value, finalizers: Vec<Value>) -> Result<(), ApiError> {
-        let patch =
-            json!({"metadata": {"resourceVersion": set["metadata"]["resourceVersion"], "finalizers": finalizers}});
-        *set = self.0.write(Method::PATCH, &path(set), &patch).await?;
-        Ok(())
-    }
+/// Returns the endless stream of changes to all sets, each reduced to its namespace.
+pub(super) fn changed_namespaces() -> BoxStream<'static, Event<String>> {
+    watch(|client| Api::all_with(client, &resource()), |set: DynamicObject| set.namespace().unwrap_or_default())
 }
 
-fn collection(namespace: &str) -> String {
-    format!("{}/namespaces/{namespace}/{}", Watched::API_PATH, Watched::PLURAL)
+/// Returns the current sets of a namespace.
+pub(super) async fn list(namespace: &str) -> Result<Vec<Value>, ApiError> {
+    let sets = sets_of(namespace).await?.list(&ListParams::default()).await?;
+    Ok(sets.iter().map(|set| json!(set)).collect())
 }
 
-fn path(set: &Value) -> String {
-    let field = |name: &str| set["metadata"][name].as_str().unwrap_or_default();
-    format!("{}/{}", collection(field("namespace")), field("name"))
+/// Replaces the status of `set` if it differs, and updates `set` with the response. Fails if the set has changed since it was read.
+pub(super) async fn set_status(set: &mut Value, status: Value) -> Result<(), ApiError> {
+    if status == set["status"] {
+        return Ok(());
+    }
+    let mut changed: DynamicObject = serde_json::from_value(set.clone())?;
+    changed.data["status"] = status;
+    let sets = sets_of(field(set, "namespace")).await?;
+    let stored = sets.replace_status(field(set, "name"), &PostParams::default(), &changed).await?;
+    *set = json!(stored);
+    Ok(())
+}
+
+/// Like [`set_status`], for the finalizers.
+pub(super) async fn set_finalizers(set: &mut Value, finalizers: Vec<Value>) -> Result<(), ApiError> {
+    let patch = json!({"metadata": {"resourceVersion": field(set, "resourceVersion"), "finalizers": finalizers}});
+    let sets = sets_of(field(set, "namespace")).await?;
+    let stored = sets.patch(field(set, "name"), &PatchParams::default(), &Patch::Merge(patch)).await?;
+    *set = json!(stored);
+    Ok(())
+}
+
+fn field<'a>(set: &'a Value, name: &str) -> &'a str {
+    set["metadata"][name].as_str().unwrap_or_default()
 }

@@ -6,7 +6,6 @@
 
 mod stateful_set;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
@@ -15,8 +14,6 @@ use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
 use weft_cli_client::safe_to_stop::wait_for_replicas;
 use weft_cli_client::scaling::assignment_count;
-use weft_host::disk::OsDisk;
-use weft_host::production::Production;
 use weft_sdk::{Client, Cluster};
 
 use self::stateful_set::{PodFate, StatefulSetPod};
@@ -39,8 +36,7 @@ pub async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let balanced = Instant::now() + pause;
-    let host = Arc::new(Production::new(Arc::new(OsDisk)));
-    let set = StatefulSetPod::of(host, pod).await.map_err(|error| Failure::failed(error.to_string()))?;
+    let set = StatefulSetPod::of(pod).await.map_err(|error| Failure::failed(error.to_string()))?;
     let deadline = Instant::now() + FATE_WAIT_MAX;
     let mut fate = set.fate().await;
     while fate.is_err() && Instant::now() < deadline {

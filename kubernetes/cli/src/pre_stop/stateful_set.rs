@@ -1,13 +1,13 @@
 //! Queries the StatefulSet that a pod belongs to.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use weft_host::Host;
-
-use weft_kubernetes_base::api::ApiClient;
-use weft_kubernetes_base::api::objects::StatefulSet;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use kube::Api;
+use kube::api::{ApiResource, NotUsed, Object};
+use serde::Deserialize;
+use weft_kubernetes_base::api::{ApiError, client};
 
 /// Time limit for one request to the Kubernetes API.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,10 +29,14 @@ pub(super) enum PodFate {
 #[error("{0}")]
 pub(super) struct StatefulSetError(String);
 
+#[derive(Clone, Debug, Deserialize)]
+struct StatefulSetSize {
+    replicas: Option<u32>,
+}
+
 /// A pod's position in its StatefulSet.
 pub(super) struct StatefulSetPod {
-    client: ApiClient,
-    namespace: String,
+    sets: Api<Object<StatefulSetSize, NotUsed>>,
     name: String,
     ordinal: u32,
 }
@@ -42,13 +46,13 @@ impl StatefulSetPod {
     ///
     /// # Errors
     /// Fails if the name is not that of a StatefulSet's pod, or if this process does not run in a pod.
-    pub(super) async fn of(host: Arc<dyn Host>, pod: &str) -> Result<StatefulSetPod, StatefulSetError> {
+    pub(super) async fn of(pod: &str) -> Result<StatefulSetPod, StatefulSetError> {
         let (name, ordinal) = split(pod).ok_or_else(|| {
             StatefulSetError(format!("`{pod}` is not a StatefulSet pod: its name must have a form like weft-0"))
         })?;
-        let client = ApiClient::new(host);
-        let namespace = client.own_namespace().await.map_err(|error| StatefulSetError(error.to_string()))?;
-        Ok(StatefulSetPod { client, namespace, name: name.to_owned(), ordinal })
+        let client = client().await.map_err(|error| StatefulSetError(error.to_string()))?;
+        let sets = Api::default_namespaced_with(client, &ApiResource::erase::<StatefulSet>(&()));
+        Ok(StatefulSetPod { sets, name: name.to_owned(), ordinal })
     }
 
     /// Determines whether this pod will be recreated.
@@ -56,10 +60,10 @@ impl StatefulSetPod {
     /// # Errors
     /// Fails if the Kubernetes API does not respond, or denies the request.
     pub(super) async fn fate(&self) -> Result<PodFate, StatefulSetError> {
-        let path = format!("/apis/apps/v1/namespaces/{}/statefulsets/{}", self.namespace, self.name);
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.client.get::<StatefulSet>(&path)).await;
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.sets.get_opt(&self.name)).await;
         let found = response
-            .map_err(|_| StatefulSetError(format!("the Kubernetes API did not respond within {REQUEST_TIMEOUT:?}")))?;
+            .map_err(|_| StatefulSetError(format!("the Kubernetes API did not respond within {REQUEST_TIMEOUT:?}")))?
+            .map_err(ApiError::from);
         // `helm uninstall` may delete the service account before the pods.
         if found.as_ref().is_err_and(|error| error.has_status(StatusCode::UNAUTHORIZED)) {
             return Ok(PodFate::StopsWithAll);

@@ -18,12 +18,10 @@ pub(crate) fn documents(text: &str) -> Result<Vec<Value>> {
         return Ok(documents);
     }
     ensure!(!text.contains('\0'), "it contains a NUL character; save it as UTF-8");
-    // Files that were joined keep their byte order marks.
-    let text = text.replace("\n\u{feff}", "\n");
 
     let mut options = Options::default();
     options.emit_comments = false;
-    let parser = Parser::new_from_str_with_options(&text, options);
+    let parser = Parser::new_from_str_with_options(text, options);
     let mut reader = YamlReader { parser, anchors: BTreeMap::new(), copied_bytes: 0, line: 0 };
     let mut documents = Vec::new();
     loop {

@@ -29,6 +29,12 @@ fn reads_as_kubectl_does() {
 }
 
 #[test]
+fn a_byte_order_mark_inside_a_document_is_rejected() {
+    let error = format!("{:#}", documents("a: 1\n---\n\u{feff}b: 2\n").unwrap_err());
+    assert!(error.contains("BOM") && error.contains("line 3"), "{error}");
+}
+
+#[test]
 fn names_the_line_that_it_cannot_read() {
     let doubling: String = (0..40).map(|level| format!("- &a{} [*a{level}, *a{level}]\n", level + 1)).collect();
     let bomb = format!("- &a0 {}\n{doubling}", "x".repeat(10_000));

@@ -6,18 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::BoxStream;
+use kube::api::ObjectMeta;
+use kube::{Api, Client};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::instants::interval;
 use weft_host::{Host, Tasks};
+use weft_kubernetes_base::api::{ApiError, Event};
 
 use super::inventory::{Effect, Inventory, Scope};
 use super::{NetworkPolicies, TOPIC};
-use weft_kubernetes_base::api::objects::{Namespace, Resource};
-use weft_kubernetes_base::api::{self, ApiClient, ApiError, Event};
+use crate::objects::{self, Changes, Namespace};
 
 /// Interval between reads of a single namespace. A Role can allow reading its own namespace, but not watching it.
 const NAMESPACE_INTERVAL: Duration = Duration::from_secs(5);
@@ -67,26 +68,33 @@ impl WatchState {
 
 impl NetworkPolicies {
     /// Starts the watches of one scope. They run for the node's lifetime.
-    pub(super) fn follow(self: &Arc<Self>, client: &ApiClient, scope: &Scope, tasks: &Tasks) {
+    pub(super) fn follow(self: &Arc<Self>, client: &Client, scope: &Scope, tasks: &Tasks) {
         let namespaces = match scope {
-            Some(name) => poll_namespace(client.clone(), name),
-            None => api::watch(client, None),
+            Some(name) => poll_namespace(Api::all(client.clone()), name.clone()),
+            None => objects::watch_namespaces(),
         };
-        self.spawn_watch(tasks, scope, namespaces, Inventory::apply_namespaces);
-        self.spawn_watch(tasks, scope, api::watch(client, scope.as_deref()), Inventory::apply_pods);
-        self.spawn_watch(tasks, scope, api::watch(client, scope.as_deref()), Inventory::apply_policies);
+        self.spawn_watch(tasks, scope, "namespaces", namespaces, Inventory::apply_namespaces);
+        self.spawn_watch(tasks, scope, "pods", objects::watch_pods(scope.as_deref()), Inventory::apply_pods);
+        self.spawn_watch(
+            tasks,
+            scope,
+            "networkpolicies",
+            objects::watch_policies(scope.as_deref()),
+            Inventory::apply_policies,
+        );
     }
 
-    fn spawn_watch<K: Resource>(
+    fn spawn_watch<K: Send + 'static>(
         self: &Arc<Self>,
         tasks: &Tasks,
         scope: &Scope,
-        mut events: BoxStream<'static, Event<K>>,
+        plural: &str,
+        mut events: Changes<K>,
         apply: fn(&mut Inventory, &Scope, Event<K>) -> Effect,
     ) {
         let subject = match scope {
-            Some(namespace) => format!("{} ({namespace})", K::PLURAL),
-            None => K::PLURAL.to_owned(),
+            Some(namespace) => format!("{plural} ({namespace})"),
+            None => plural.to_owned(),
         };
         let mut state = WatchState::default();
         self.publish(&subject, &state);
@@ -165,11 +173,10 @@ async fn resolve(host: Arc<dyn Host>, name: String) -> Option<(String, Vec<IpAdd
 }
 
 /// Returns a list of the one namespace whenever its labels or its readability change.
-fn poll_namespace(client: ApiClient, name: &str) -> BoxStream<'static, Event<Namespace>> {
-    let path = format!("{}/{}/{name}", Namespace::API_PATH, Namespace::PLURAL);
-    let polls = futures::stream::unfold((client, path, Duration::ZERO), |(client, path, pause)| async move {
+fn poll_namespace(api: Api<Namespace>, name: String) -> Changes<ObjectMeta> {
+    let polls = futures::stream::unfold((api, name, Duration::ZERO), |(api, name, pause)| async move {
         sleep(pause).await;
-        Some((client.get::<Namespace>(&path).await, (client, path, NAMESPACE_INTERVAL)))
+        Some((api.get_opt(&name).await, (api, name, NAMESPACE_INTERVAL)))
     });
     let mut last_labels = None;
     let changes = polls.filter_map(move |result| {
@@ -177,8 +184,8 @@ fn poll_namespace(client: ApiClient, name: &str) -> BoxStream<'static, Event<Nam
         let is_repeated = std::mem::replace(&mut last_labels, labels.clone()) == labels;
         std::future::ready(match result {
             Ok(_) if is_repeated => None,
-            Ok(found) => Some(Event::Listed(found.into_iter().collect())),
-            Err(error) => Some(Event::Failed(error)),
+            Ok(found) => Some(Event::Listed(found.into_iter().map(|it| it.metadata).collect())),
+            Err(error) => Some(Event::Failed(error.into())),
         })
     });
     changes.boxed()

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kube::api::ObjectMeta;
+use weft_kubernetes_base::api::Event;
+
 use super::pod::PodFacts;
 use super::rules::{Party, PodView, Policies};
-use weft_kubernetes_base::api::Event;
-use weft_kubernetes_base::api::objects::{Labels, Namespace, NetworkPolicy, Pod, text};
+use crate::objects::{Labels, NetworkPolicy, text};
 
 static NO_POLICIES: Policies = Policies::new();
 
@@ -46,7 +48,7 @@ impl Inventory {
         Inventory { unlisted_pods: scopes.clone(), unlisted_policies: scopes.clone(), ..Inventory::default() }
     }
 
-    pub(super) fn apply_pods(&mut self, scope: &Scope, event: Event<Pod>) -> Effect {
+    pub(super) fn apply_pods(&mut self, scope: &Scope, event: Event<PodFacts>) -> Effect {
         match event {
             Event::Listed(pods) => {
                 self.unlisted_pods.remove(scope);
@@ -56,18 +58,17 @@ impl Inventory {
                     !holders.is_empty()
                 });
                 for pod in pods {
-                    self.insert_pod(PodFacts::of(pod));
+                    self.insert_pod(pod);
                 }
             }
             Event::Applied(pod) => {
-                let pod = PodFacts::of(pod);
                 if self.pod(&pod.namespace, &pod.name) == Some(&pod) {
                     return Effect::Unchanged;
                 }
                 self.insert_pod(pod);
             }
-            Event::Deleted(pod) => self.remove_pod(text(&pod.metadata.namespace), text(&pod.metadata.name)),
-            Event::Failed(_) | Event::Resumed => return Effect::Unchanged,
+            Event::Deleted(pod) => self.remove_pod(&pod.namespace, &pod.name),
+            Event::Failed(_) => return Effect::Unchanged,
         }
         Effect::Changed
     }
@@ -104,16 +105,16 @@ impl Inventory {
                 remove_nested(&mut self.policies, text(&metadata.namespace), text(&metadata.name));
                 Vec::new()
             }
-            Event::Failed(_) | Event::Resumed => return Effect::Unchanged,
+            Event::Failed(_) => return Effect::Unchanged,
         };
         for NetworkPolicy { metadata, spec } in added {
             let of_namespace = self.policies.entry(metadata.namespace.unwrap_or_default()).or_default();
-            of_namespace.insert(metadata.name.unwrap_or_default(), spec);
+            of_namespace.insert(metadata.name.unwrap_or_default(), spec.unwrap_or_default());
         }
         Effect::Changed
     }
 
-    pub(super) fn apply_namespaces(&mut self, scope: &Scope, event: Event<Namespace>) -> Effect {
+    pub(super) fn apply_namespaces(&mut self, scope: &Scope, event: Event<ObjectMeta>) -> Effect {
         let added = match event {
             Event::Listed(namespaces) => {
                 self.namespace_labels.retain(|namespace, _| !covers(scope, namespace));
@@ -121,12 +122,12 @@ impl Inventory {
             }
             Event::Applied(namespace) => vec![namespace],
             Event::Deleted(namespace) => {
-                self.namespace_labels.remove(text(&namespace.metadata.name));
+                self.namespace_labels.remove(text(&namespace.name));
                 Vec::new()
             }
-            Event::Failed(_) | Event::Resumed => return Effect::Unchanged,
+            Event::Failed(_) => return Effect::Unchanged,
         };
-        for Namespace { metadata } in added {
+        for metadata in added {
             self.namespace_labels.insert(metadata.name.unwrap_or_default(), metadata.labels.unwrap_or_default());
         }
         Effect::Changed

@@ -23,6 +23,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::{Host, Tasks};
+use weft_kubernetes_base::api::client;
 use weft_mesh::NetworkRules;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_proto::v1::Error;
@@ -35,7 +36,6 @@ use follow::WatchStates;
 use inventory::{Inventory, Scope};
 use own_ports::NodePod;
 pub(super) use pod::PodFacts;
-use weft_kubernetes_base::api::ApiClient;
 
 /// The topic of the findings in `weft check`.
 const TOPIC: &str = "network policies";
@@ -66,8 +66,8 @@ impl NetworkPolicies {
         view: watch::Receiver<Arc<ClusterView>>,
         metrics: Metrics,
     ) -> anyhow::Result<Arc<NetworkPolicies>> {
-        let client = ApiClient::new(host.clone());
-        let namespace = client.own_namespace().await?;
+        let client = client().await?;
+        let namespace = client.default_namespace().to_owned();
         let mut scopes: BTreeSet<Scope> = config.scopes().into_iter().map(|it| it.map(str::to_owned)).collect();
         // The node's own pod shows whether a policy blocks Weft's ports.
         if !config.namespaces.is_empty() {

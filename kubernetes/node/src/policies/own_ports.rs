@@ -9,7 +9,7 @@ use weft_tunnel::POD_AGENT_PORT;
 use super::TOPIC;
 use super::inventory::Inventory;
 use super::rules::{Connection, Direction, NAMESPACE_NAME, Party, Truth};
-use weft_kubernetes_base::api::objects::{AGENT_LABEL, Labels};
+use crate::objects::{AGENT_LABEL, Labels};
 
 /// The labels by which the chart selects its pods.
 const NODE_LABELS: [&str; 2] = ["app.kubernetes.io/name", "app.kubernetes.io/instance"];

@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use weft_kubernetes_base::api::objects::{AGENT_LABEL, Container, Labels, Pod, is_tcp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use crate::objects::{AGENT_LABEL, Container, Labels, Pod, is_tcp};
 
 /// The name of the container that `weft inject` adds.
 const AGENT_CONTAINER: &str = "weft-agent";
@@ -17,7 +19,7 @@ pub(crate) struct PodFacts {
     /// Such a pod cannot be told from its machine, so network plugins do not treat it as a pod.
     pub(super) uses_host_network: bool,
     /// Orders the pods that have the same address. The greatest has it now, and the status of the others is out of date.
-    pub(super) precedence: (bool, String),
+    pub(super) precedence: (bool, Option<Time>),
     /// The containers' TCP ports that have names.
     named_ports: Vec<(String, u16)>,
     /// The numbers of all TCP ports that the containers declare, except the agent's.
@@ -30,7 +32,9 @@ pub(crate) struct PodFacts {
 }
 
 impl PodFacts {
-    pub(crate) fn of(Pod { metadata, spec, status }: Pod) -> PodFacts {
+    pub(crate) fn of(Pod { metadata, spec, status, .. }: Pod) -> PodFacts {
+        let spec = spec.unwrap_or_default();
+        let status = status.unwrap_or_default();
         let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         let mut ips = Vec::new();
         if !has_ended && !spec.host_network {
@@ -43,6 +47,7 @@ impl PodFacts {
         let running: Vec<&Container> = spec.containers.iter().chain(sidecars).collect();
         let (agents, others): (Vec<&Container>, _) = running.iter().partition(|it| it.name == AGENT_CONTAINER);
         let tcp_ports = others.iter().flat_map(|container| &container.ports).filter(|port| is_tcp(&port.protocol));
+        let tcp_ports = tcp_ports.filter_map(|port| Some((&port.name, u16::try_from(port.container_port).ok()?)));
         let flags = agents.iter().flat_map(|agent| &agent.args);
         PodFacts {
             namespace: metadata.namespace.unwrap_or_default(),
@@ -50,11 +55,11 @@ impl PodFacts {
             labels: metadata.labels.unwrap_or_default(),
             ips,
             uses_host_network: spec.host_network,
-            precedence: (metadata.deletion_timestamp.is_none(), metadata.creation_timestamp.unwrap_or_default()),
-            declared_ports: tcp_ports.clone().map(|port| port.container_port).collect(),
+            precedence: (metadata.deletion_timestamp.is_none(), metadata.creation_timestamp),
+            declared_ports: tcp_ports.clone().map(|(_, port)| port).collect(),
             service_account: spec.service_account_name.clone().unwrap_or_else(|| "default".into()),
             is_discovered: flags.clone().any(|flag| flag == "--serve-pod"),
-            named_ports: tcp_ports.filter_map(|port| Some((port.name.clone()?, port.container_port))).collect(),
+            named_ports: tcp_ports.filter_map(|(name, port)| Some((name.clone()?, port))).collect(),
             served_ports: flags.filter_map(|flag| served_port(flag)).collect(),
         }
     }

@@ -10,11 +10,12 @@ use std::net::IpAddr;
 use std::ops::Not;
 
 use ipnet::IpNet;
+use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::pod::PodFacts;
-use weft_kubernetes_base::api::objects::{
-    IpBlock, LabelSelector, Labels, NetworkPolicySpec, PolicyPeer, PolicyPort, PolicyRule, PortReference,
-};
+use crate::objects::{Labels, items};
 
 /// The label in which Kubernetes repeats the name of every namespace.
 pub(super) const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
@@ -120,10 +121,15 @@ impl<'a> Connection<'a> {
         let mut is_isolated = Truth::No;
         let mut is_admitted = Truth::No;
         for policy in policies.values() {
-            let Some(rules) = rules_of(policy, direction) else { continue };
-            let is_selected = pod.matches(&policy.pod_selector);
+            let is_selected = pod.is_isolated_by(policy, direction);
             if is_selected != Truth::No {
-                let has_rule = any(rules.iter().map(|rule| self.matches_rule(rule, pod.namespace, peer)));
+                let matches = |peers, ports| self.matches_rule(items(peers), items(ports), pod.namespace, peer);
+                let has_rule = match direction {
+                    Direction::Egress => any(items(&policy.egress).iter().map(|rule| matches(&rule.to, &rule.ports))),
+                    Direction::Ingress => {
+                        any(items(&policy.ingress).iter().map(|rule| matches(&rule.from, &rule.ports)))
+                    }
+                };
                 is_isolated = is_isolated.max(is_selected);
                 is_admitted = is_admitted.max(is_selected.min(has_rule));
             }
@@ -132,43 +138,38 @@ impl<'a> Connection<'a> {
     }
 
     /// `namespace` is that of the rule's policy.
-    fn matches_rule(&self, rule: &PolicyRule, namespace: &str, peer: Party<'_>) -> Truth {
-        let has_peer = any(rule.peers.iter().map(|listed| peer.matches(listed, namespace)));
-        let has_port = any(rule.ports.iter().map(|listed| self.matches_port(listed)));
-        has_peer.max(rule.peers.is_empty().into()).min(has_port.max(rule.ports.is_empty().into()))
+    fn matches_rule(
+        &self,
+        peers: &[NetworkPolicyPeer],
+        ports: &[NetworkPolicyPort],
+        namespace: &str,
+        peer: Party<'_>,
+    ) -> Truth {
+        let has_peer = any(peers.iter().map(|listed| peer.matches(listed, namespace)));
+        let has_port = any(ports.iter().map(|listed| self.matches_port(listed)));
+        has_peer.max(peers.is_empty().into()).min(has_port.max(ports.is_empty().into()))
     }
 
-    fn matches_port(&self, listed: &PolicyPort) -> Truth {
+    fn matches_port(&self, listed: &NetworkPolicyPort) -> Truth {
         if listed.protocol.as_ref().is_some_and(|protocol| protocol != "TCP") {
             return Truth::No;
         }
         let Some(reference) = &listed.port else { return Truth::Yes };
         let Some(port) = self.port else { return Truth::Unknown };
         match (reference, self.to.pod) {
-            (PortReference::Number(first), _) => (*first..=listed.end_port.unwrap_or(*first)).contains(&port).into(),
+            (IntOrString::Int(first), _) => (*first..=listed.end_port.unwrap_or(*first)).contains(&port.into()).into(),
             // In both directions, a name is that of a port of the server's pod.
-            (PortReference::Name(name), Some(server)) => {
+            (IntOrString::String(name), Some(server)) => {
                 server.facts.map_or(Truth::Unknown, |facts| facts.has_named_port(name, port).into())
             }
-            (PortReference::Name(_), None) => Truth::No,
+            (IntOrString::String(_), None) => Truth::No,
         }
     }
 }
 
-/// Returns `None` if the policy does not isolate its pods in this direction.
-fn rules_of(policy: &NetworkPolicySpec, direction: Direction) -> Option<&[PolicyRule]> {
-    let (name, rules, is_default) = match direction {
-        Direction::Egress => ("Egress", &policy.egress, !policy.egress.is_empty()),
-        Direction::Ingress => ("Ingress", &policy.ingress, true),
-    };
-    let types = &policy.policy_types;
-    let applies = if types.is_empty() { is_default } else { types.iter().any(|listed| listed == name) };
-    applies.then_some(rules)
-}
-
 impl Party<'_> {
     /// `namespace` is that of the policy.
-    fn matches(&self, listed: &PolicyPeer, namespace: &str) -> Truth {
+    fn matches(&self, listed: &NetworkPolicyPeer, namespace: &str) -> Truth {
         if let Some(block) = &listed.ip_block {
             return contains(block, self.ip);
         }
@@ -183,12 +184,12 @@ impl Party<'_> {
     }
 }
 
-fn contains(block: &IpBlock, ip: Option<IpAddr>) -> Truth {
+fn contains(block: &IPBlock, ip: Option<IpAddr>) -> Truth {
     let is_in = |cidr: &String| match (cidr.parse::<IpNet>(), ip) {
         (Ok(network), Some(ip)) => network.contains(&ip).into(),
         _ => Truth::Unknown,
     };
-    is_in(&block.cidr).min(!any(block.except.iter().map(is_in)))
+    is_in(&block.cidr).min(!any(items(&block.except).iter().map(is_in)))
 }
 
 /// The state of one label.
@@ -225,10 +226,22 @@ impl<'a> Label<'a> {
 impl<'a> PodView<'a> {
     /// Returns the names of the policies that isolate the pod in `direction`, or might.
     pub(super) fn isolating_policies(&self, direction: Direction) -> Vec<&'a str> {
-        let isolates =
-            |policy| rules_of(policy, direction).is_some() && self.matches(&policy.pod_selector) != Truth::No;
         let policies = self.policies.into_iter().flatten();
-        policies.filter(|(_, policy)| isolates(policy)).map(|(name, _)| name.as_str()).collect()
+        let isolating = policies.filter(|(_, policy)| self.is_isolated_by(policy, direction) != Truth::No);
+        isolating.map(|(name, _)| name.as_str()).collect()
+    }
+
+    fn is_isolated_by(&self, policy: &NetworkPolicySpec, direction: Direction) -> Truth {
+        let (name, is_default) = match direction {
+            Direction::Egress => ("Egress", !items(&policy.egress).is_empty()),
+            Direction::Ingress => ("Ingress", true),
+        };
+        let types = items(&policy.policy_types);
+        let applies = if types.is_empty() { is_default } else { types.iter().any(|listed| listed == name) };
+        match &policy.pod_selector {
+            Some(selector) if applies => self.matches(selector),
+            _ => applies.into(),
+        }
     }
 
     fn matches(&self, selector: &LabelSelector) -> Truth {
@@ -244,12 +257,13 @@ impl<'a> PodView<'a> {
 }
 
 fn selects<'a>(selector: &LabelSelector, label: impl Fn(&str) -> Label<'a>) -> Truth {
-    let pairs = selector.match_labels.iter().map(|(key, value)| label(key).is_one_of(std::slice::from_ref(value)));
-    let expressions = selector.match_expressions.iter().map(|requirement| {
+    let pairs =
+        selector.match_labels.iter().flatten().map(|(key, value)| label(key).is_one_of(std::slice::from_ref(value)));
+    let expressions = items(&selector.match_expressions).iter().map(|requirement| {
         let label = label(&requirement.key);
         match requirement.operator.as_str() {
-            "In" => label.is_one_of(&requirement.values),
-            "NotIn" => !label.is_one_of(&requirement.values),
+            "In" => label.is_one_of(items(&requirement.values)),
+            "NotIn" => !label.is_one_of(items(&requirement.values)),
             "Exists" => label.exists(),
             "DoesNotExist" => !label.exists(),
             _ => Truth::Unknown,

@@ -4,12 +4,12 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use weft_cluster_base::caller::{Claims, Credential};
 use weft_cluster_registry::registry::ADDRESSES_KEY;
+use weft_kubernetes_base::api::Event;
 use weft_proto::internal::v1::ServiceDeclaration;
 use weft_proto::v1::ErrorCode::{self, NotReady, PermissionDenied};
 
 use super::*;
-use weft_kubernetes_base::api::Event;
-use weft_kubernetes_base::api::objects::{NetworkPolicy, Pod};
+use crate::objects::NetworkPolicy;
 
 const ALL: Scope = None;
 
@@ -18,14 +18,18 @@ fn parse<T: DeserializeOwned>(value: Value) -> T {
 }
 
 /// An injected pod of `shop` at `10.0.0.HOST`. `store` serves port 8080.
-fn pod(name: &str, app: &str, host: u8) -> Pod {
+fn pod(name: &str, app: &str, host: u8) -> PodFacts {
+    PodFacts::of(parse(manifest(name, app, host)))
+}
+
+fn manifest(name: &str, app: &str, host: u8) -> Value {
     let args =
         if app == "store" { vec!["agent", "--serve=http:store=127.0.0.1:8080,http:/a=1"] } else { vec!["agent"] };
-    parse(json!({
+    json!({
         "metadata": {"namespace": "shop", "name": name, "labels": {"app": app, "weft.dev/agent": "true"}},
         "spec": {"initContainers": [{"name": "weft-agent", "restartPolicy": "Always", "args": args}]},
         "status": {"podIP": format!("10.0.0.{host}")},
-    }))
+    })
 }
 
 fn policy(name: &str, spec: &Value) -> NetworkPolicy {
@@ -131,11 +135,11 @@ fn changes_of_labels_and_policies_apply_to_the_next_check() {
 
 #[test]
 fn a_reused_address_belongs_to_the_running_pod() {
-    let mut terminating = pod("cart-0", "cart", 2);
-    terminating.metadata.deletion_timestamp = Some("2027-01-01T00:00:00Z".into());
-    let mut completed = pod("cart-0", "cart", 2);
-    completed.status.phase = Some("Succeeded".into());
-    for previous in [terminating, completed] {
+    let mut terminating = manifest("cart-0", "cart", 2);
+    terminating["metadata"]["deletionTimestamp"] = json!("2027-01-01T00:00:00Z");
+    let mut completed = manifest("cart-0", "cart", 2);
+    completed["status"]["phase"] = json!("Succeeded");
+    for previous in [terminating, completed].map(|pod| PodFacts::of(parse(pod))) {
         let mut inventory = shop();
         inventory.apply_pods(&ALL, Event::Applied(pod("web-1", "web", 2)));
         inventory.apply_pods(&ALL, Event::Applied(previous.clone()));
@@ -205,7 +209,7 @@ fn the_printed_rules_open_the_blocked_ports_and_nothing_else() {
     let labels = json!({"app.kubernetes.io/name": "weft", "statefulset.kubernetes.io/pod-name": "weft-0"});
     let node =
         json!({"metadata": {"namespace": "bus", "name": "weft-0", "labels": labels}, "status": {"podIP": "10.0.1.1"}});
-    inventory.apply_pods(&ALL, Event::Applied(parse(node)));
+    inventory.apply_pods(&ALL, Event::Applied(PodFacts::of(parse(node))));
     let mut no_egress = policy("no-egress", &json!({"podSelector": {}, "policyTypes": ["Egress"]}));
     inventory.apply_policies(&ALL, Event::Applied(no_egress.clone()));
     let own = NodePod { namespace: "bus".into(), name: "weft-0".into(), client_port: 7400 };
@@ -219,11 +223,12 @@ fn the_printed_rules_open_the_blocked_ports_and_nothing_else() {
     assert!(ingress.remedy.starts_with("add this rule to spec.ingress of shop/store: "), "{ingress:?}");
     assert!(!ingress.remedy.contains("weft-0"), "the rule must admit all nodes: {ingress:?}");
 
-    let rule =
-        |finding: &Finding| serde_json::from_str(finding.remedy.split_once(": ").expect("a rule").1).expect("JSON");
+    let rule = |finding: &Finding| -> Value {
+        serde_json::from_str(finding.remedy.split_once(": ").expect("a rule").1).expect("JSON")
+    };
     let mut store = store_policy();
-    store.spec.ingress.push(rule(ingress));
-    no_egress.spec.egress.push(rule(egress));
+    store.spec.get_or_insert_default().ingress.get_or_insert_default().push(parse(rule(ingress)));
+    no_egress.spec.get_or_insert_default().egress = Some(vec![parse(rule(egress))]);
     inventory.apply_policies(&ALL, Event::Listed(vec![store, no_egress]));
     assert_eq!(own_ports::findings(&inventory, &own), []);
     assert_eq!(failure(&inventory, &agent(Some("cart-0"), 2), &agent_instance(1)), Some(PermissionDenied));

@@ -9,8 +9,8 @@ use weft_common::instance_metadata::GRANTS_KEY;
 use weft_proto::internal::v1::{PodAgent, PutInstance};
 
 use super::endpoints::{PortEndpoint, pod_of};
+use crate::objects::{EndpointSlice, ObjectReference, is_tcp, text};
 use crate::policies::PodFacts;
-use weft_kubernetes_base::api::objects::{EndpointSlice, ObjectReference, is_tcp, text};
 
 /// The namespace and name of a pod.
 pub(super) type PodKey<'a> = (&'a str, &'a str);
@@ -70,7 +70,8 @@ impl<'a> Agents<'a> {
             let namespace = text(&slice.metadata.namespace);
             let mut pods = self.announced.values().map(|announced| announced.pod);
             if let Some(pod) = pods.find(|pod| pod.ips.contains(&ip) && pod.namespace == namespace) {
-                let target = ObjectReference { kind: Some("Pod".into()), name: Some(pod.name.clone()) };
+                let target =
+                    ObjectReference { kind: Some("Pod".into()), name: Some(pod.name.clone()), ..Default::default() };
                 Arc::make_mut(slice).endpoints[index].target_ref = Some(target);
             }
         }

@@ -17,11 +17,11 @@ use super::agents::Agents;
 use super::endpoints;
 use super::labels::{PodLabels, add_labels};
 use super::membership::{EndpointSummary, is_member};
-use super::offer::{PREFIX, ServiceOffer, excludes_agents};
+use super::offer::{ServiceOffer, excludes_agents};
 use super::settings::AnnotatedSettings;
 use super::tenancy::Tenancy;
+use crate::objects::{EndpointSlice, PREFIX, Service, text};
 use instances::Source;
-use weft_kubernetes_base::api::objects::{EndpointSlice, Service, text};
 
 /// The metadata key that marks an instance as coming from Kubernetes. Its value names the Service. Such an instance is
 /// deregistered when its endpoint disappears.

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use weft_kubernetes_base::api::objects::{Endpoint, EndpointSlice, Service, text};
+use crate::objects::{Endpoint, EndpointSlice, Service, text};
 
 /// The zone of an endpoint that has none. It matches the default of `node.zone`.
 pub(super) const ZONE_DEFAULT: &str = "default";

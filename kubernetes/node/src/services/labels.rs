@@ -2,7 +2,7 @@
 
 use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
 
-use weft_kubernetes_base::api::objects::Labels;
+use crate::objects::Labels;
 
 /// Returns the labels of a pod by namespace and name, or `None` if they are not known.
 pub(super) type PodLabels<'a> = &'a dyn Fn(&str, &str) -> Option<Labels>;

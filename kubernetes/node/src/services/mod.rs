@@ -35,7 +35,6 @@ pub use announcements::Announcements;
 use desired::{DesiredState, InstanceChanges, ServiceKey};
 use tenancy::Tenancy;
 use watch::ClusterWatch;
-use weft_kubernetes_base::api::ApiClient;
 
 /// Changes from the watches are batched and applied at this interval.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -64,10 +63,9 @@ pub async fn run_discovery(
     metrics: Metrics,
 ) {
     registry.ready().await;
-    let client = ApiClient::new(host.clone());
     loop {
         if registry.acting() {
-            let cluster = ClusterWatch::watch(&client, &config, serves_agents, &metrics);
+            let cluster = ClusterWatch::watch(&config, serves_agents, &metrics);
             let reconciler = Reconciler {
                 host: &*host,
                 instances: &instances,

@@ -10,10 +10,8 @@ use weft_proto::internal::v1::PutInstance;
 
 use super::desired::ORIGIN;
 use super::settings::{AnnotatedSettings, is_setting, setting_names};
-use weft_kubernetes_base::api::objects::{Service, ServicePort, is_tcp, text};
+use crate::objects::{PREFIX, Service, ServicePort, is_tcp, text};
 
-/// The prefix of Weft's annotations.
-pub(super) const PREFIX: &str = "weft.dev/";
 /// The annotations that define services and their instances. `service` or `ports` is required.
 const KEYS: [&str; 11] =
     ["service", "namespace", "port", "protocol", "check", "tls", "host", "path", "ports", "agents", "inject"];

@@ -13,7 +13,7 @@ use weft_declarative::{
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 
-use super::offer::PREFIX;
+use crate::objects::PREFIX;
 
 /// The settings that annotations define for one service, by key. `None` is the setting's default.
 #[derive(Clone, Debug, Default)]

@@ -4,8 +4,9 @@ use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::ServiceDeclaration;
 
-use super::offer::{PREFIX, ServiceOffer};
+use super::offer::ServiceOffer;
 use crate::config::NamespaceMapping;
+use crate::objects::PREFIX;
 
 /// Decides which services and routes a Kubernetes Service can claim.
 #[derive(Clone, Copy)]

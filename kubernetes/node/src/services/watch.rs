@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
+use kube::api::ObjectMeta;
 use prometheus_client::metrics::counter::Counter;
+use weft_kubernetes_base::api::Event;
 use weft_proto::internal::v1::PodAgent;
 
 use super::agents::Agents;
 use super::desired::{Context, DesiredState, ServiceKey};
-use super::offer::PREFIX;
 use super::tenancy::Tenancy;
 use crate::Metrics;
 use crate::config::KubernetesConfig;
+use crate::objects::{self, EndpointSlice, Labels, Service, text};
 use crate::policies::PodFacts;
-use weft_kubernetes_base::api::objects::{EndpointSlice, Labels, Pod, PodMetadata, Resource, Service, text};
-use weft_kubernetes_base::api::{ApiClient, Event, watch};
 
 /// The watched objects of the Kubernetes cluster.
 pub(super) struct ClusterWatch {
@@ -32,8 +32,7 @@ pub(super) struct ClusterWatch {
 enum Change {
     Service(Event<Service>),
     Slice(Event<EndpointSlice>),
-    Pod(Event<Pod>),
-    PodMetadata(Event<PodMetadata>),
+    Pod(Event<PodFacts>),
 }
 
 /// The objects of one namespace, or of all.
@@ -63,62 +62,73 @@ struct Watched<K> {
     has_failed: bool,
 }
 
-fn key(object: &impl Resource) -> (String, String) {
-    let metadata = object.metadata();
+/// A kind of object that discovery keeps.
+trait Kind {
+    /// The kind's name in RBAC rules.
+    const PLURAL: &str;
+
+    /// Returns the object's namespace and name.
+    fn key(&self) -> (String, String);
+}
+
+impl Kind for Service {
+    const PLURAL: &str = "services";
+
+    fn key(&self) -> (String, String) {
+        key_of(&self.metadata)
+    }
+}
+
+impl Kind for EndpointSlice {
+    const PLURAL: &str = "endpointslices";
+
+    fn key(&self) -> (String, String) {
+        key_of(&self.metadata)
+    }
+}
+
+impl Kind for PodFacts {
+    const PLURAL: &str = "pods";
+
+    fn key(&self) -> (String, String) {
+        (self.namespace.clone(), self.name.clone())
+    }
+}
+
+fn key_of(metadata: &ObjectMeta) -> (String, String) {
     (text(&metadata.namespace).to_owned(), text(&metadata.name).to_owned())
 }
 
-impl<T> Watched<T> {
-    /// `reduce` removes the parts of an object that discovery does not need.
-    fn apply<K: Resource>(&mut self, event: Event<K>, reduce: fn(K) -> T, namespace: Option<&str>, errors: &Counter) {
-        let added = match event {
+impl<K: Kind> Watched<K> {
+    fn apply(&mut self, event: Event<K>, namespace: Option<&str>, errors: &Counter) {
+        match event {
             Event::Listed(objects) => {
-                self.objects.clear();
+                self.objects = objects.into_iter().map(|object| (object.key(), Arc::new(object))).collect();
                 self.is_listed = true;
-                objects
             }
-            Event::Applied(object) => vec![object],
-            Event::Deleted(object) => return drop(self.objects.remove(&key(&object))),
+            Event::Applied(object) => drop(self.objects.insert(object.key(), Arc::new(object))),
+            Event::Deleted(object) => drop(self.objects.remove(&object.key())),
             Event::Failed(error) => {
                 errors.inc();
                 self.has_failed = true;
                 tracing::warn!(%error, namespace, "Kubernetes API request failed; keeping the last known {}", K::PLURAL);
-                return;
             }
-            Event::Resumed => return,
-        };
-        for object in added {
-            self.objects.insert(key(&object), Arc::new(reduce(object)));
         }
     }
 }
 
-/// Drops annotations that discovery does not read. `kubectl apply` stores a copy of the object in one.
-fn reduce_service(mut service: Service) -> Service {
-    service
-        .metadata
-        .annotations
-        .iter_mut()
-        .for_each(|annotations| annotations.retain(|key, _| key.starts_with(PREFIX)));
-    service
-}
-
 impl ClusterWatch {
-    pub(super) fn watch(
-        client: &ApiClient,
-        config: &KubernetesConfig,
-        serves_agents: bool,
-        metrics: &Metrics,
-    ) -> ClusterWatch {
+    pub(super) fn watch(config: &KubernetesConfig, serves_agents: bool, metrics: &Metrics) -> ClusterWatch {
         let mut scopes = Vec::new();
         let mut changes = SelectAll::new();
         for (index, namespace) in config.scopes().into_iter().enumerate() {
-            changes.push(watch(client, namespace).map(move |event| (index, Change::Service(event))).boxed());
-            changes.push(watch(client, namespace).map(move |event| (index, Change::Slice(event))).boxed());
+            changes.push(objects::watch_services(namespace).map(move |event| (index, Change::Service(event))).boxed());
+            changes.push(objects::watch_slices(namespace).map(move |event| (index, Change::Slice(event))).boxed());
             if serves_agents {
-                changes.push(watch(client, namespace).map(move |event| (index, Change::Pod(event))).boxed());
+                changes.push(objects::watch_pods(namespace).map(move |event| (index, Change::Pod(event))).boxed());
             } else if config.pod_labels {
-                changes.push(watch(client, namespace).map(move |event| (index, Change::PodMetadata(event))).boxed());
+                changes
+                    .push(objects::watch_pod_labels(namespace).map(move |event| (index, Change::Pod(event))).boxed());
             }
             scopes.push(Scope {
                 namespace: namespace.map(str::to_owned),
@@ -136,13 +146,9 @@ impl ClusterWatch {
         let Scope { namespace, services, slices, pods } = &mut self.scopes[index];
         let namespace = namespace.as_deref();
         match change {
-            Change::Service(event) => services.apply(event, reduce_service, namespace, &self.errors),
-            Change::Slice(event) => slices.apply(event, |slice| slice, namespace, &self.errors),
-            Change::Pod(event) => pods.get_or_insert_default().apply(event, PodFacts::of, namespace, &self.errors),
-            Change::PodMetadata(event) => {
-                let facts = |pod: PodMetadata| PodFacts::of(Pod { metadata: pod.metadata, ..Pod::default() });
-                pods.get_or_insert_default().apply(event, facts, namespace, &self.errors);
-            }
+            Change::Service(event) => services.apply(event, namespace, &self.errors),
+            Change::Slice(event) => slices.apply(event, namespace, &self.errors),
+            Change::Pod(event) => pods.get_or_insert_default().apply(event, namespace, &self.errors),
         }
     }
 

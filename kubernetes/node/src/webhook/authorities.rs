@@ -8,33 +8,30 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::{Method, StatusCode};
+use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{ApiResource, DynamicObject, ListParams, Patch, PatchParams, PostParams};
+use kube::{Api, Client, ResourceExt};
 use prometheus_client::metrics::gauge::Gauge;
 use serde_json::{Value, json};
+use weft_kubernetes_base::api::{ApiError, client};
 use weft_kubernetes_base::injection::{CA_CONFIG_MAP, CA_FILE};
 
 use super::{Webhook, read_certificates};
-use weft_kubernetes_base::api::ApiClient;
+use crate::objects::{Namespace, scoped};
 
 /// The kubelet takes up to a minute to pass a change on, so a watch would gain nothing.
 const INTERVAL: Duration = Duration::from_secs(5);
-const REGISTRATIONS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
-/// `resourceVersion=0` lets the API server respond from its cache.
-const LABELLED_NAMESPACES: &str = "/api/v1/namespaces?resourceVersion=0&labelSelector=weft.dev/inject+in+(true,strict)";
+const LABELLED_NAMESPACES: &str = "weft.dev/inject in (true,strict)";
 
 /// Errors by the object that they concern.
 type Faults = BTreeMap<String, anyhow::Error>;
 
 pub(super) struct CaPublisher {
-    webhook: Webhook,
-    client: ApiClient,
+    pub(super) webhook: Webhook,
 }
 
 impl CaPublisher {
-    pub(super) fn new(webhook: Webhook) -> CaPublisher {
-        CaPublisher { client: ApiClient::new(webhook.host.clone()), webhook }
-    }
-
     /// Runs for the node's lifetime.
     pub(super) async fn run(self, fault_count: Gauge) {
         let mut logged = Faults::new();
@@ -60,11 +57,14 @@ impl CaPublisher {
     /// The chart cannot render the CA, which may not exist yet. Any node fills it in, so that this needs no quorum.
     async fn update_registration(&self, is_leader: bool) -> Result<()> {
         let bundle = STANDARD.encode(read_certificates(&self.webhook.host, &self.webhook.certificate.ca).await?);
-        let path = format!("{REGISTRATIONS}/{}", self.webhook.config.webhook.name);
-        let stored: Value = self.client.get(&path).await?.context("it does not exist")?;
+        // A typed object would lose the fields of later versions of Kubernetes.
+        let resource = ApiResource::erase::<MutatingWebhookConfiguration>(&());
+        let registrations = Api::<DynamicObject>::all_with(client().await?, &resource);
+        let name = &self.webhook.config.webhook.name;
+        let stored = registrations.get_opt(name).await.map_err(ApiError::from)?.context("it does not exist")?;
 
         let mut changed = stored.clone();
-        for webhook in changed.get_mut("webhooks").and_then(Value::as_array_mut).into_iter().flatten() {
+        for webhook in changed.data.get_mut("webhooks").and_then(Value::as_array_mut).into_iter().flatten() {
             if let Some(Value::Object(client)) = webhook.get_mut("clientConfig")
                 && (is_leader || !client.contains_key("caBundle"))
             {
@@ -72,10 +72,10 @@ impl CaPublisher {
             }
         }
         if changed != stored {
-            match self.client.write::<Value>(Method::PUT, &path, &changed).await {
+            match registrations.replace(name, &PostParams::default(), &changed).await {
                 // Another node has just done the same.
-                Err(error) if error.has_status(StatusCode::CONFLICT) => {}
-                result => drop(result?),
+                Err(kube::Error::Api(status)) if status.is_conflict() => {}
+                result => drop(result.map_err(ApiError::from)?),
             }
         }
         Ok(())
@@ -84,23 +84,27 @@ impl CaPublisher {
     /// A ConfigMap is kept current after its namespace has lost the label, because pods there may still have agents.
     async fn update_config_maps(&self, faults: &mut Faults) -> Result<()> {
         let ca_pem = self.webhook.client_ca().await?;
-        let mut stored: BTreeMap<String, Value> =
-            self.namespaces().await?.into_iter().map(|it| (it, Value::Null)).collect();
+        let client = client().await?;
+        let mut stored: BTreeMap<String, Option<String>> =
+            self.namespaces(&client).await?.into_iter().map(|it| (it, None)).collect();
+        // `match_any` lets the API server respond from its cache.
+        let named = ListParams::default().match_any().fields(&format!("metadata.name={CA_CONFIG_MAP}"));
         for scope in self.webhook.config.scopes() {
-            let scope = scope.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
-            let path =
-                format!("/api/v1{scope}/configmaps?resourceVersion=0&fieldSelector=metadata.name={CA_CONFIG_MAP}");
-            for map in self.list(&path).await? {
-                stored.insert(metadata(&map, "namespace"), map["data"][CA_FILE].clone());
+            let maps = scoped::<ConfigMap>(scope)(client.clone());
+            for map in maps.list(&named).await.map_err(ApiError::from)? {
+                stored.insert(map.namespace().unwrap_or_default(), map.data.unwrap_or_default().remove(CA_FILE));
             }
         }
 
         let map = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CA_CONFIG_MAP}, "data": {CA_FILE: ca_pem},
         });
-        for (namespace, _) in stored.iter().filter(|(_, stored)| **stored != ca_pem) {
-            match self.client.apply(&format!("/api/v1/namespaces/{namespace}/configmaps/{CA_CONFIG_MAP}"), &map).await {
-                Ok(()) => tracing::info!(namespace, "updated the client CA in the ConfigMap {CA_CONFIG_MAP}"),
+        // Unlike the permission to create an object, the one for server-side apply can name it.
+        let apply = PatchParams::apply("weft").force();
+        for (namespace, _) in stored.iter().filter(|(_, stored)| stored.as_ref() != Some(&ca_pem)) {
+            let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
+            match maps.patch(CA_CONFIG_MAP, &apply, &Patch::Apply(&map)).await.map_err(ApiError::from) {
+                Ok(_) => tracing::info!(namespace, "updated the client CA in the ConfigMap {CA_CONFIG_MAP}"),
                 Err(error) => drop(faults.insert(format!("the ConfigMap {namespace}/{CA_CONFIG_MAP}"), error.into())),
             }
         }
@@ -108,21 +112,13 @@ impl CaPublisher {
     }
 
     /// Returns the namespaces that must have the ConfigMap. A node that is confined to some namespaces cannot list them.
-    async fn namespaces(&self) -> Result<Vec<String>> {
+    async fn namespaces(&self, client: &Client) -> Result<Vec<String>, ApiError> {
         if !self.webhook.config.namespaces.is_empty() {
             return Ok(self.webhook.config.namespaces.clone());
         }
-        let labelled = self.list(LABELLED_NAMESPACES).await?;
-        let active = labelled.iter().filter(|namespace| namespace["status"]["phase"] != "Terminating");
-        Ok(active.map(|namespace| metadata(namespace, "name")).collect())
+        let labelled = ListParams::default().match_any().labels(LABELLED_NAMESPACES);
+        let namespaces = Api::<Namespace>::all(client.clone()).list(&labelled).await?;
+        let active = namespaces.iter().filter(|namespace| namespace.metadata.deletion_timestamp.is_none());
+        Ok(active.map(ResourceExt::name_any).collect())
     }
-
-    async fn list(&self, path: &str) -> Result<Vec<Value>> {
-        let list: Option<Value> = self.client.get(path).await?;
-        Ok(list.and_then(|list| list["items"].as_array().cloned()).unwrap_or_default())
-    }
-}
-
-fn metadata(object: &Value, key: &str) -> String {
-    object["metadata"][key].as_str().unwrap_or_default().to_owned()
 }

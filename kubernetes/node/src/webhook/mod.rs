@@ -12,17 +12,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use k8s_openapi::api::core::v1::LimitRange;
+use kube::Api;
+use kube::api::ListParams;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use weft_host::{Host, Tasks};
+use weft_kubernetes_base::api::{ApiError, client};
 use weft_kubernetes_base::injection;
-use weft_kubernetes_base::injection::object::items;
 use weft_registry::RegistryHandle;
 use weft_telemetry::MetricsRegistry;
 use weft_tls::{CertificateMetrics, HTTP1, ServerTls, ServerTlsConfig, TlsConfig};
@@ -30,7 +33,6 @@ use weft_tls::{CertificateMetrics, HTTP1, ServerTls, ServerTlsConfig, TlsConfig}
 use crate::config::KubernetesConfig;
 use authorities::CaPublisher;
 use server::WebhookServer;
-use weft_kubernetes_base::api::ApiClient;
 
 /// Well below the time for which the API server waits for the webhook.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,7 +97,10 @@ impl Webhook {
         // The links already report this certificate's metrics.
         tasks.spawn("webhook certificate", tls.clone().watch(reload, CertificateMetrics::default()));
 
-        tasks.spawn("CA certificates in Kubernetes", CaPublisher::new(self.clone()).run(metrics.ca_faults.clone()));
+        tasks.spawn(
+            "CA certificates in Kubernetes",
+            CaPublisher { webhook: self.clone() }.run(metrics.ca_faults.clone()),
+        );
         WebhookServer { webhook: self, tls, metrics }.serve(listener, tasks, stop);
         Ok(())
     }
@@ -106,9 +111,12 @@ impl Webhook {
         if namespace.is_empty() || !namespace.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
             return Vec::new();
         }
-        let path = format!("/api/v1/namespaces/{namespace}/limitranges?resourceVersion=0");
-        match timeout(LOOKUP_TIMEOUT, ApiClient::new(self.host.clone()).get::<Value>(&path)).await {
-            Ok(Ok(list)) => items(&list.unwrap_or_default()["items"]).to_vec(),
+        let read = async {
+            let ranges = Api::<LimitRange>::namespaced(client().await?, namespace);
+            Ok::<_, ApiError>(ranges.list(&ListParams::default().match_any()).await?.items)
+        };
+        match timeout(LOOKUP_TIMEOUT, read).await {
+            Ok(Ok(ranges)) => ranges.iter().map(|range| json!(range)).collect(),
             failure => {
                 tracing::debug!(namespace, ?failure, "cannot read a namespace's LimitRanges");
                 Vec::new()

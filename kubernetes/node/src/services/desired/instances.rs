@@ -9,12 +9,12 @@ use weft_cluster_routing::route::is_in_service;
 use weft_proto::internal::v1::{InstanceRecord, PutInstance, ServiceDeclaration};
 
 use super::{Context, DesiredState, ORIGIN};
+use crate::objects::{AGENT_LABEL, EndpointSlice, Labels, Service, text};
 use crate::services::agents::{Agents, Server};
 use crate::services::endpoints::{PortEndpoint, Readiness, ZONE_DEFAULT};
 use crate::services::labels::add_labels;
 use crate::services::membership::{Membership, Registered};
 use crate::services::offer::ServiceOffer;
-use weft_kubernetes_base::api::objects::{AGENT_LABEL, EndpointSlice, Labels, Service, text};
 
 /// A Service with its slices.
 #[derive(Clone, Copy)]

@@ -8,7 +8,7 @@ use weft_proto::v1::health_check::Kind;
 
 use super::*;
 use crate::config::NamespaceMapping;
-use weft_kubernetes_base::api::objects::{AGENT_LABEL, Labels};
+use crate::objects::{AGENT_LABEL, Labels};
 
 mod agents;
 mod metadata_and_settings;

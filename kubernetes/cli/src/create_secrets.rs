@@ -2,18 +2,20 @@
 //!
 //! If the templates generated them, each rendering would differ, and tools such as Argo CD would never be in sync.
 
-mod request;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
+use kube::api::{ObjectMeta, PostParams};
+use serde_json::json;
 use weft_auth::new_token;
 use weft_cli_base::args::CreateSecrets;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
+use weft_kubernetes_base::api::{ApiError, client};
 use weft_tls::Authority;
 
 pub async fn run(args: CreateSecrets, output: &mut Output) -> Result<(), Failure> {
@@ -21,16 +23,15 @@ pub async fn run(args: CreateSecrets, output: &mut Output) -> Result<(), Failure
     let mut secrets = BTreeMap::new();
     if let Some(name) = &args.ca_secret {
         let ca = Authority::create(&*host, name)?.issued();
-        secrets
-            .insert(name, secret(name, "kubernetes.io/tls", &json!({"tls.crt": ca.cert_pem, "tls.key": ca.key_pem})));
+        secrets.insert(name, secret(name, "kubernetes.io/tls", &[("tls.crt", &ca.cert_pem), ("tls.key", &ca.key_pem)]));
     }
     if let Some(name) = &args.token_secret {
-        secrets.insert(name, secret(name, "Opaque", &json!({"token": new_token(&*host)})));
+        secrets.insert(name, secret(name, "Opaque", &[("token", &new_token(&*host))]));
     }
 
     let mut created = Vec::new();
     for (name, secret) in secrets {
-        let result = request::create_secret(host.clone(), &secret).await;
+        let result = create(&secret).await;
         if result.map_err(|error| Failure::failed(format!("cannot create the Secret {name}: {error}")))? {
             created.push(name.as_str());
         }
@@ -43,6 +44,21 @@ pub async fn run(args: CreateSecrets, output: &mut Output) -> Result<(), Failure
 }
 
 /// The Secret has none of the release's labels, because Argo CD would prune an object that has them and is not rendered.
-fn secret(name: &str, kind: &str, data: &Value) -> Value {
-    json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "type": kind, "immutable": true, "stringData": data})
+fn secret(name: &str, kind: &str, data: &[(&str, &str)]) -> Secret {
+    Secret {
+        metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
+        type_: Some(kind.to_owned()),
+        immutable: Some(true),
+        string_data: Some(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()),
+        data: None,
+    }
+}
+
+/// Creates `secret` in this pod's namespace, unless one of its name exists. Returns whether it was created. A retry is safe.
+async fn create(secret: &Secret) -> Result<bool, ApiError> {
+    match Api::<Secret>::default_namespaced(client().await?).create(&PostParams::default(), secret).await {
+        Ok(_) => Ok(true),
+        Err(kube::Error::Api(status)) if status.is_already_exists() => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
