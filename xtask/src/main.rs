@@ -93,6 +93,8 @@ enum Command {
         /// The commit or its tag.
         commit: String,
     },
+    /// Record the clusters that are missing from checks/compat/clusters, with the released binaries.
+    RecordClusters,
     /// Install a Git hook that checks formatting and the repository's rules before each commit.
     Hooks,
     /// Run the work of one stage.
@@ -116,6 +118,7 @@ fn main() -> Result<ExitCode> {
         Command::Image { tag } => release::image(&tag).map(drop),
         Command::InstallCheck { profile } => install::check(&profile),
         Command::AddRelease { commit } => compat::add_release(&commit),
+        Command::RecordClusters => compat::record_clusters(),
         Command::Hooks => tasks::hooks(),
         Command::Step(step) => step.run(),
     }?;

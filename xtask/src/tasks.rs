@@ -8,8 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 
 use crate::commands::{cargo, cargo_command, dev_binary, output, root, run, target_directory};
-use crate::release;
 use crate::stages::build;
+use crate::{compat, release};
 
 /// Runs `weft-sim run` with `rest`, on the dev build or an optimised one.
 pub(crate) fn sim(is_release: bool, rest: &[String]) -> Result<()> {
@@ -28,25 +28,25 @@ pub(crate) fn e2e(rest: &[String]) -> Result<()> {
     e2e_with_inputs(rest)
 }
 
-/// Runs one end-to-end check, after building the container image or the last release if it needs one.
+/// Runs one end-to-end check, after building the container image or the releases that it needs.
 pub(crate) fn e2e_with_inputs(rest: &[String]) -> Result<()> {
     match rest.first().context("specify a check")?.as_str() {
         // Without podman, the check itself reports what is missing.
         "containers" if release::is_installed("podman") => drop(release::image("weft:latest")?),
         "upgrade" if !rest.iter().any(|argument| argument.starts_with("--previous")) => {
-            return upgrade(release::released_commits()?.len(), &rest[1..]);
+            return upgrade(&rest[1..]);
         }
+        "upgrade-paths" => return compat::upgrade_paths(compat::OLDEST_BINARY, &rest[1..]),
         _ => {}
     }
     exec(Command::new(dev_binary("weft-e2e")).args(rest))
 }
 
-/// Checks the upgrade of a cluster with a past, and the rolling upgrade, from the release with this number in `checks/compat/releases`.
-pub(crate) fn upgrade(number: usize, rest: &[String]) -> Result<()> {
+/// Checks the upgrade paths from the last release, and then its rolling upgrade under load.
+fn upgrade(rest: &[String]) -> Result<()> {
     let commits = release::released_commits()?;
-    let commit = commits.get(number.wrapping_sub(1)).with_context(|| format!("there is no release {number}"))?;
-    let previous = release::binary_of(commit)?;
-    run(Command::new(dev_binary("weft-compat")).args(["past", &number.to_string(), "--binary"]).arg(&previous))?;
+    compat::upgrade_paths(commits.len(), &[])?;
+    let previous = release::binary_of(commits.last().context("there is no release")?)?;
     exec(Command::new(dev_binary("weft-e2e")).args(["upgrade", "--previous"]).arg(previous).args(rest))
 }
 

@@ -1,176 +1,106 @@
-//! Checks a binary, and the sources in this repository, against every recorded release.
+//! Lists the checks of the recordings and of the upgrade paths, runs them, and prints their results.
 
-use std::fs;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
+use weft_common::SERVING_LEVEL_MIN;
 
-use crate::facts::{Facts, json_fields, require_all};
-use crate::node::{Node, Sandbox};
-use crate::release::{self, Release, repository};
-use crate::scenario::{self, Scenario};
-use crate::{
-    block_on, configuration, descriptors, endpoints, flags, kafka, large_frames, observe, past, peer, sdk_programs,
-    upgraded,
-};
+use crate::recorded_clusters::RECORDINGS;
+use crate::release::{Binaries, Release, ReleasedBinary};
+use crate::{durable_calls, interfaces, past, refusals, stored};
 
-/// The name and the result of each part of the check.
+/// The checks mostly wait for nodes, so more of them run at once than there are cores.
+const CONCURRENT_CHECKS: usize = 6;
+
+/// The name and the result of each part of a check.
 pub(crate) type Results = Vec<(&'static str, Result<()>)>;
 
-/// Prints one line per release and part. Returns whether all passed.
-pub(crate) fn run(binary: &Path) -> Result<bool> {
-    let releases = Release::all()?;
-    ensure!(!releases.is_empty(), "checks/compat/releases is empty");
-    scenario::serve_mock_instance()?;
-    let mut tally = Tally::default();
-    std::thread::scope(|scope| {
-        // The parts mostly wait for nodes, so they run concurrently.
-        let groups = [check_interfaces, check_stored_data, check_before_finalizing, check_after_finalizing, check_past];
-        let threads: Vec<_> = releases
-            .iter()
-            .flat_map(|release| groups.map(|group| (*release, scope.spawn(move || group(binary, *release)))))
-            .collect();
-        for (release, thread) in threads {
-            tally.print(release, thread.join().unwrap_or_else(|_| Err(anyhow!("the check panicked"))));
-        }
-    });
-    let Tally { passed, failed } = tally;
-    println!("compatibility with {} releases: {passed} parts ok, {failed} broken", releases.len());
-    Ok(failed == 0)
+/// Fails with the errors of all parts that have failed.
+pub(crate) fn require_parts(results: Results) -> Result<()> {
+    let errors: Vec<String> =
+        results.into_iter().filter_map(|(part, result)| Some(format!("{part}: {:#}", result.err()?))).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("\n"));
+    Ok(())
 }
 
-/// Like [`run`], for the past that the binary `released` writes.
-pub(crate) fn run_past(binary: &Path, released: &Path, release: Release) -> bool {
-    let mut tally = Tally::default();
-    if release.has_kafka() {
-        tally.print(release, past::check(binary, Some(released), release));
+/// Checks a binary, and the sources in this repository, against the recordings. Returns whether all checks passed.
+pub(crate) fn recordings(binary: &Path, only: &str) -> Result<bool> {
+    let last = Release::last()?;
+    let mut checks = Checks::default();
+    checks.add("interfaces before finalizing".into(), move || interfaces::check_before_finalizing(binary, last));
+    checks.add("interfaces after finalizing".into(), move || interfaces::check_after_finalizing(binary, last));
+    checks.add("interfaces without a cluster".into(), move || interfaces::check_without_cluster(binary, last));
+    for recording in RECORDINGS {
+        checks.add(format!("cluster {recording}"), move || recording.check(binary));
     }
-    tally.failed == 0
+    for release in Release::all()? {
+        checks.add(format!("{release}: data directory"), move || stored::check_data(binary, release));
+        checks.add(format!("{release}: formats"), move || stored::check_formats(release));
+        if release.has_backup() {
+            checks.add(format!("{release}: backup"), move || stored::check_backup(binary, release));
+        }
+    }
+    checks.run(only)
 }
 
-/// The numbers of parts.
+/// Checks the upgrades to a binary from clusters that the released binaries run. Returns whether all checks passed.
+pub(crate) fn upgrade_paths(binary: &Path, released: &Binaries, only: &str) -> Result<bool> {
+    let mut checks = Checks::default();
+    for ReleasedBinary { release, path } in &released.0 {
+        if release.feature_level() < SERVING_LEVEL_MIN {
+            checks.add(format!("{release}: never finalized"), move || {
+                refusals::check_unfinalized(binary, path, released.of(Release(SERVING_LEVEL_MIN))?)
+            });
+            checks.add(format!("{release}: still running"), move || {
+                refusals::check_running(binary, path, released.of(Release(SERVING_LEVEL_MIN))?)
+            });
+        }
+        if release.has_kafka() {
+            checks.add(format!("{release}: Kafka offsets and pinned leaders"), move || past::check(binary, path));
+        }
+        if release.has_durable_calls() {
+            checks.add(format!("{release}: keyed and queued calls"), move || durable_calls::check(binary, path));
+        }
+    }
+    checks.run(only)
+}
+
+/// Named checks, which start in the order in which they were added.
 #[derive(Default)]
-struct Tally {
-    passed: u32,
-    failed: u32,
-}
+struct Checks<'a>(Vec<(String, Box<dyn FnOnce() -> Result<()> + Send + 'a>)>);
 
-impl Tally {
-    fn print(&mut self, Release(number): Release, results: Result<Results>) {
-        for (part, result) in results.unwrap_or_else(|error| vec![("setup", Err(error))]) {
-            match result {
-                Ok(()) => {
-                    self.passed += 1;
-                    println!("ok     release {number}: {part}");
-                }
-                Err(error) => {
-                    self.failed += 1;
-                    println!("FAILED release {number}: {part}: {error:#}");
-                }
-            }
-        }
+impl<'a> Checks<'a> {
+    fn add(&mut self, name: String, check: impl FnOnce() -> Result<()> + Send + 'a) {
+        self.0.push((name, Box::new(check)));
+    }
+
+    /// Runs the checks whose names contain `only`, and prints one line for each. Returns whether all passed.
+    fn run(mut self, only: &str) -> Result<bool> {
+        self.0.retain(|(name, _)| name.contains(only));
+        let count = self.0.len();
+        ensure!(count > 0, "no check has a name that contains {only:?}");
+
+        let queue = Mutex::new(self.0.into_iter());
+        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let work = || std::iter::from_fn(next).map(|(name, check)| usize::from(report(&name, check))).sum::<usize>();
+        let passed: usize = std::thread::scope(|scope| {
+            let workers: Vec<_> = (0..CONCURRENT_CHECKS).map(|_| scope.spawn(work)).collect();
+            workers.into_iter().filter_map(|worker| worker.join().ok()).sum()
+        });
+        println!("{passed} of {count} checks passed");
+        Ok(passed == count)
     }
 }
 
-fn check_past(binary: &Path, release: Release) -> Result<Results> {
-    if release.has_kafka() { past::check(binary, None, release) } else { Ok(Vec::new()) }
-}
-
-fn compare(release: Release, file: &str, observed: Result<Facts>) -> Result<()> {
-    require_all(&release.read_facts(file)?, &observed?)
-}
-
-fn check_interfaces(binary: &Path, release: Release) -> Result<Results> {
-    let sandbox = Sandbox::new(binary)?;
-    let accepted = flags::accepted(&sandbox, &release.read_facts(release::FLAGS)?);
-    let released_descriptors = descriptors::facts(&fs::read(release.path(release::DESCRIPTORS))?)?;
-    let current_descriptors = descriptors::facts(&descriptors::compile(&repository())?)?;
-    let peer_messages = release.read_facts(release::PEER_MESSAGES)?;
-    let mut results = vec![
-        ("commands and flags", compare(release, release::FLAGS, accepted)),
-        ("configuration file", configuration::check_file(&sandbox, &release.path(release::CONFIGURATION))),
-        ("configuration keys", configuration::check_keys(&sandbox, &release.read_facts(release::KEYS)?)),
-        ("protobuf descriptors", require_all(&released_descriptors, &current_descriptors)),
-        ("peer messages", peer::check_decoding(&peer_messages)),
-        ("gossip", peer::check_gossip(&sandbox, &peer_messages)),
-    ];
-    // Release 1 has no golden files.
-    if release.0 > 1 {
-        results.push((
-            "golden bytes",
-            compare(release, release::GOLDEN_BYTES, peer::golden_bytes(&repository().join(peer::GOLDEN_DIRECTORY))),
-        ));
+/// Runs a check, prints its result, and returns whether it passed.
+fn report(name: &str, check: impl FnOnce() -> Result<()>) -> bool {
+    let started = Instant::now();
+    let result = check();
+    match &result {
+        Ok(()) => println!("ok     {name} ({:.1?})", started.elapsed()),
+        Err(error) => println!("FAILED {name}: {error:#}"),
     }
-    Ok(results)
-}
-
-fn check_stored_data(binary: &Path, release: Release) -> Result<Results> {
-    let scenario = Scenario::parse(&release.read(release::SCENARIO)?, release)?;
-    let opened = observe::opened_data(binary, release, &scenario);
-    let mut results = vec![("data directory", compare(release, release::DATA_EXPECTED, opened))];
-    if release.has_backup() {
-        let restored = observe::restored_backup(binary, release, &scenario);
-        let expected = expected_after_restore(release)?;
-        results.push(("backup", restored.and_then(|restored| require_all(&expected, &restored))));
-    }
-    Ok(results)
-}
-
-/// Release 3 lost the routes of HTTP services in a restore, and so recorded an incomplete export. The services must instead equal those
-/// of the cluster that was backed up. Its delayed event is stored only after the restore, so it gets an offset of the new history.
-fn expected_after_restore(release: Release) -> Result<Facts> {
-    let is_services = |line: &String| line.starts_with("export services | ");
-    let mut expected = release.read_facts(release::BACKUP_EXPECTED)?;
-    if release.0 == 3 {
-        expected.retain(|line| !is_services(line) && line != "subscribe alarms | [0].offset = 0");
-        expected.extend(release.read_facts(release::DATA_EXPECTED)?.into_iter().filter(is_services));
-    }
-    Ok(expected)
-}
-
-fn run_sdk_program(node: &Node, release: Release) -> Result<()> {
-    block_on(async { sdk_programs::run(release.0, &node.client_address).await.map_err(|error| anyhow!("{error}")) })
-}
-
-/// Runs the release's recorded commands, and then those that were found to work on it later.
-fn run_commands(node: &Node, release: Release) -> Result<()> {
-    let recorded = Scenario::parse(&release.read(release::SCENARIO)?, release)?;
-    compare(release, release::JSON_FIELDS, observe::scenario_fields(node, &recorded))?;
-    let regressions =
-        Scenario::parse(&fs::read_to_string(repository().join("checks/compat/regressions.txt"))?, release)?;
-    regressions.run(&["accepted"], node, json_fields).map(drop)
-}
-
-fn check_before_finalizing(binary: &Path, release: Release) -> Result<Results> {
-    let sandbox = Sandbox::new(binary)?;
-    let node = upgraded::start(&sandbox, release)?;
-    let mut results = vec![
-        ("commands before finalizing", run_commands(&node, release)),
-        ("SDK program before finalizing", run_sdk_program(&node, release)),
-    ];
-    if release.has_kafka() {
-        let versions = compare(release, release::KAFKA_VERSIONS, kafka::api_versions(&node));
-        results.push(("Kafka API versions before finalizing", versions));
-    }
-    Ok(results)
-}
-
-fn check_after_finalizing(binary: &Path, release: Release) -> Result<Results> {
-    let sandbox = Sandbox::new(binary)?;
-    let node = upgraded::start(&sandbox, release)?;
-    node.cli(&["cluster", "upgrade", "finalize"])?;
-    let server = &node.client_address;
-    let mut results = vec![
-        ("commands", run_commands(&node, release)),
-        ("routes", compare(release, release::ROUTES, endpoints::routes(&node))),
-        ("metrics", compare(release, release::METRICS, endpoints::metrics(&node))),
-        ("SDK program", run_sdk_program(&node, release)),
-    ];
-    if release.has_kafka() {
-        results.push(("Kafka API versions", compare(release, release::KAFKA_VERSIONS, kafka::api_versions(&node))));
-    }
-    if release.0 == 1 {
-        results.push(("large frames", block_on(large_frames::check(server))));
-    }
-    Ok(results)
+    result.is_ok()
 }

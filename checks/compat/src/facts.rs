@@ -1,8 +1,10 @@
 //! Observations as sets of lines. A build is compatible if it yields every line that a release yielded; it may yield more.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 pub(crate) type Facts = BTreeSet<String>;
@@ -12,6 +14,23 @@ const LISTED_MAX: usize = 25;
 /// Fields whose values depend on elections, placement, health checks or the clock, and not on stored data.
 const VOLATILE_FIELDS: [&str; 9] =
     ["epoch", "shard", "healthy", "reason", "state", "problem", "since_ms", "health_since_ms", "instances_healthy"];
+
+/// Reads a list. An empty one is an error, because a comparison with it could not fail.
+pub(crate) fn read(path: &Path) -> Result<Facts> {
+    let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+    ensure!(!text.is_empty(), "{} is empty", path.display());
+    Ok(text.lines().map(str::to_owned).collect())
+}
+
+pub(crate) fn write(path: &Path, facts: &Facts) -> Result<()> {
+    let lines: Vec<&str> = facts.iter().map(String::as_str).collect();
+    fs::write(path, lines.join("\n") + "\n").with_context(|| format!("write {}", path.display()))
+}
+
+/// Observes twice and writes the lines that both runs have. This drops ports, random IDs and the current time.
+pub(crate) fn write_stable(path: &Path, observe: impl Fn() -> Result<Facts>) -> Result<()> {
+    write(path, &(&observe()? & &observe()?))
+}
 
 /// Fails with the recorded lines that were not observed.
 pub(crate) fn require_all(recorded: &Facts, observed: &Facts) -> Result<()> {
@@ -43,7 +62,7 @@ pub(crate) fn json_fields(command: &str, documents: &[Value]) -> Facts {
                 Value::Array(_) => "array",
                 Value::Object(_) => "object",
             };
-            facts.insert(format!("{command} | {path} = {kind}"));
+            facts.insert(format!("{} | is {kind}", format!("{command} {path}").trim_end()));
         });
     }
     facts

@@ -20,8 +20,8 @@ pub(crate) fn list(sandbox: &Sandbox) -> Result<Facts> {
                 2 | 6 if entry.starts_with('-') && heading.ends_with(':') && !heading.starts_with("Example") => {
                     let flags = entry.split(' ').take_while(|word| word.starts_with('-'));
                     for flag in flags.filter_map(|flag| flag.split([',', '[', '=', '.']).next()) {
-                        if !facts.contains(&format!("weft {flag}")) {
-                            facts.insert(format!("{command} {flag}"));
+                        if !facts.contains(&format!("weft {flag} | is a flag")) {
+                            facts.insert(format!("{command} {flag} | is a flag"));
                         }
                     }
                 }
@@ -32,21 +32,7 @@ pub(crate) fn list(sandbox: &Sandbox) -> Result<Facts> {
                 _ => {}
             }
         }
-        facts.insert(command);
+        facts.insert(format!("{command} | is a command"));
     }
     Ok(facts)
-}
-
-/// The lines of a release's list that the CLI has. Deprecated aliases are hidden from the help output, so those are tried.
-pub(crate) fn accepted(sandbox: &Sandbox, released: &Facts) -> Result<Facts> {
-    let listed = list(sandbox)?;
-    Ok(released.iter().filter(|line| listed.contains(*line) || parses(sandbox, line)).cloned().collect())
-}
-
-fn parses(sandbox: &Sandbox, line: &str) -> bool {
-    // The flag may take the first `--help` as its value. The command never runs.
-    match sandbox.run(sandbox.command().args(line.split(' ').skip(1)).args(["--help", "--help"])) {
-        Ok(_) => true,
-        Err(error) => ["a value is required", "invalid value"].iter().any(|text| error.to_string().contains(text)),
-    }
 }

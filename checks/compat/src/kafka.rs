@@ -33,7 +33,7 @@ pub(crate) fn api_versions(node: &Node) -> Result<Facts> {
     let mut facts = Facts::new();
     for api in response.api_keys {
         let versions = api.min_version..=api.max_version;
-        facts.extend(versions.map(|version| format!("API key {:02} version {version:02}", api.api_key)));
+        facts.extend(versions.map(|version| format!("Kafka API {} | has version {version}", api.api_key)));
     }
     Ok(facts)
 }
@@ -170,7 +170,7 @@ pub(crate) fn commit(node: &Node, topic: &str, group: &str, offset: i64, leader_
 
 /// Sends one request. `version` must be one that the step's first release supports.
 fn call<R: Request>(node: &Node, version: i16, request: &R) -> Result<R::Response> {
-    let address = node.kafka_address.as_ref().context("the release has no Kafka listener")?;
+    let address = &node.kafka_address;
     let mut stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
     stream.set_read_timeout(Some(STEP_TIMEOUT))?;
     stream.write_all(&encode_request(1, "weft-compat", version, request).into_bytes())?;

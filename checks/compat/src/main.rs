@@ -1,32 +1,33 @@
-//! The compatibility gate: records what a release stored and offered, and checks the current build against every such record.
+//! The compatibility gate: records what a release stored and offered, and checks the current build against those recordings.
 //!
-//! See `docs/reference/compatibility-gate.md`.
+//! See `docs/internals/compatibility-gate.md`.
 
 mod archive;
+mod breaks;
 mod check;
+mod cluster;
 mod configuration;
 mod descriptors;
+mod durable_calls;
 mod endpoints;
 mod facts;
 mod flags;
+mod interfaces;
 mod kafka;
-mod large_frames;
 mod node;
-mod observe;
 mod past;
 mod peer;
 mod peer_link;
 mod record;
+mod recorded_clusters;
+mod refusals;
 mod release;
+mod rust_api;
 mod scenario;
-mod sdk_api;
-mod upgraded;
-
-/// The programs in `releases/*/sdk_program.rs`. They use deprecated names on purpose.
-#[allow(deprecated)]
-mod sdk_programs {
-    include!(concat!(env!("OUT_DIR"), "/sdk_programs.rs"));
-}
+#[path = "../interfaces/rust/mod.rs"]
+mod sdk_program;
+mod standby;
+mod stored;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,20 +35,27 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Parser;
 
+use crate::release::{Binaries, ReleasedBinary};
+
 #[derive(Parser)]
 #[command(about = "Checks that Weft stays compatible with its releases")]
 enum Command {
-    /// Check the `weft` binary next to this one, or the one in WEFT_BIN, against every recorded release.
-    Check,
-    /// Check the upgrade of a cluster with a past that a release's own binary has written. `check` uses the current binary for that.
-    Past {
-        /// The number of the release in checks/compat/releases.
-        release: u32,
-        /// The `weft` binary of that release.
-        #[arg(long, value_name = "FILE")]
-        binary: PathBuf,
+    /// Check the `weft` binary next to this one, or the one in WEFT_BIN, against all recordings.
+    Check {
+        /// Check only the recordings whose names contain this text.
+        #[arg(long, default_value = "")]
+        only: String,
     },
-    /// Record a release in checks/compat/releases. A commit that is already recorded keeps its number and its SDK program.
+    /// Check the upgrades that cannot be recorded, from each of these releases: data that expires, and running clusters.
+    UpgradePaths {
+        /// A release's number and its `weft` binary.
+        #[arg(value_name = "NUMBER=FILE", required = true)]
+        binaries: Vec<ReleasedBinary>,
+        /// Check only the paths whose names contain this text.
+        #[arg(long, default_value = "")]
+        only: String,
+    },
+    /// Record the newest release in checks/compat/releases and checks/compat/interfaces.
     Record {
         /// Full hash of the released commit.
         #[arg(long)]
@@ -59,16 +67,28 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         source: PathBuf,
     },
+    /// Record the clusters that are missing from checks/compat/clusters.
+    RecordClusters {
+        /// A release's number and its `weft` binary.
+        #[arg(value_name = "NUMBER=FILE", required = true)]
+        binaries: Vec<ReleasedBinary>,
+    },
 }
 
 fn main() -> Result<ExitCode> {
-    let passed = match Command::parse() {
-        Command::Check => check::run(&weft_e2e::cluster::binary()?)?,
-        Command::Past { release, binary } => {
-            check::run_past(&weft_e2e::cluster::binary()?, &binary.canonicalize()?, release::Release(release))
+    let command = Command::parse();
+    scenario::serve_mock_instance()?;
+    let passed = match command {
+        Command::Check { only } => check::recordings(&weft_e2e::cluster::binary()?, &only)?,
+        Command::UpgradePaths { binaries, only } => {
+            check::upgrade_paths(&weft_e2e::cluster::binary()?, &Binaries(binaries), &only)?
         }
         Command::Record { commit, binary, source } => {
             record::run(&commit, &binary.canonicalize()?, &source.canonicalize()?)?;
+            true
+        }
+        Command::RecordClusters { binaries } => {
+            recorded_clusters::record_missing(&Binaries(binaries))?;
             true
         }
     };

@@ -4,78 +4,44 @@
 //! The cluster is built for each run. A recording would not do, because Kafka groups expire.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::check::Results;
+use crate::check::require_parts;
+use crate::cluster::Cluster;
 use crate::facts::{Facts, json_values, require_all};
-use crate::node::{Node, NodeSpec, STEP_TIMEOUT, Sandbox};
-use crate::release::Release;
-use crate::{kafka, upgraded};
+use crate::kafka;
+use crate::node::Node;
 
 /// The topics that exist before the upgrade. Each has a Kafka group with the same name.
 const TOPICS: [&str; 3] = ["plain", "recreated", "restored"];
 /// The leader epoch of the copied offsets. It is above that of any history.
 const FOREIGN_EPOCH: i32 = i32::MAX - 1;
 
-/// Checks `binary` on a cluster that `released` has written, or else `binary` itself at the release's feature level.
-pub(crate) fn check(binary: &Path, released: Option<&Path>, release: Release) -> Result<Results> {
-    let first = Sandbox::new(released.unwrap_or(binary))?;
-    let second = first.with_same_certificates()?;
-    let mut sandboxes = [first, second];
-    if released.is_none() {
-        // These nodes run in this process, which keeps their ports.
-        let specs = two_nodes()?;
-        upgraded::bootstrap(&[(&sandboxes[0], &specs[0]), (&sandboxes[1], &specs[1])], release.feature_level())?;
-    }
+/// Checks `binary` on a cluster that `released` has written.
+pub(crate) fn check(binary: &Path, released: &Path) -> Result<()> {
+    let mut cluster = Cluster::bootstrap(released, 2)?;
+    // Balancing would give each node one leader.
+    cluster.transfer_shards("n1")?;
+    let before = create_past(cluster.node(0)).context("create the past")?;
 
-    let specs = two_nodes()?;
-    let mut nodes = start(&sandboxes, &specs)?;
-    let before = create_past(&nodes[0]).context("create the past")?;
-    if released.is_some() {
-        nodes.into_iter().try_for_each(Node::stop)?;
-        sandboxes.iter_mut().for_each(|sandbox| sandbox.replace_binary(binary));
-        nodes = start(&sandboxes, &specs)?;
-        wait_for_pinned_leaders(&nodes[0])?;
-    }
-
-    let node = &nodes[0];
+    cluster.stop(0)?;
+    cluster.stop(1)?;
+    cluster.start_all(binary)?;
+    cluster.wait_until_led_by("n1")?;
+    let node = cluster.node(0);
     node.cli(&["cluster", "upgrade", "finalize"])?;
-    Ok(vec![
+    require_parts(vec![
         ("Kafka consumers with foreign offsets", check_consumers(node, &before)),
         ("Kafka offsets in recreated and restored topics", check_offsets(node)),
-        // Last, so that the rebalance that finalizing starts has had time.
-        ("pinned leaders", check_pins(node)),
+        // Last, so that the rebalance that a higher level starts has had time.
+        ("pinned leaders", check_pins(&cluster)),
     ])
-}
-
-/// Returns two nodes on free ports, each with the other as its seed.
-fn two_nodes() -> Result<[NodeSpec; 2]> {
-    let mut specs = [NodeSpec::new("n1", 2, true)?, NodeSpec::new("n2", 2, true)?];
-    for (node, other) in [(0, 1), (1, 0)] {
-        let [_, peer_address, ..] = specs[other].addresses();
-        specs[node].seeds.push(peer_address);
-    }
-    Ok(specs)
-}
-
-fn start<'a>(sandboxes: &'a [Sandbox; 2], specs: &[NodeSpec; 2]) -> Result<Vec<Node<'a>>> {
-    let nodes = sandboxes.iter().zip(specs).map(|(sandbox, spec)| Node::spawn(sandbox, spec));
-    let mut nodes: Vec<Node> = nodes.collect::<Result<_>>()?;
-    nodes.iter_mut().try_for_each(Node::wait_until_healthy)?;
-    Ok(nodes)
 }
 
 /// Returns what Kafka consumers see afterwards.
 fn create_past(node: &Node) -> Result<Facts> {
-    // Balancing would give each node one leader.
-    for shard in ["0", "1"] {
-        node.cli(&["cluster", "transfer", shard, "n1"])?;
-    }
-    wait_for_pinned_leaders(node)?;
-
     create(node, "plain")?;
     recreate(node, "recreated")?;
     restore(node, "restored")?;
@@ -186,22 +152,8 @@ fn ensure_gap(error: &anyhow::Error) -> Result<()> {
     Ok(())
 }
 
-fn shards(node: &Node) -> Result<Vec<Value>> {
-    let documents = node.cli(&["cluster", "shards"])?;
-    documents.first().and_then(Value::as_array).cloned().context("the output is not a list")
-}
-
-fn wait_for_pinned_leaders(node: &Node) -> Result<()> {
-    let deadline = Instant::now() + STEP_TIMEOUT;
-    while !shards(node)?.iter().all(|shard| shard["owner"] == "n1") {
-        ensure!(Instant::now() < deadline, "n1 does not lead all shards: {:?}", shards(node)?);
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
-}
-
-fn check_pins(node: &Node) -> Result<()> {
-    for shard in shards(node)? {
+fn check_pins(cluster: &Cluster) -> Result<()> {
+    for shard in cluster.shards()? {
         ensure!(shard["preferred"] == "n1" && shard["pinned"][0] == "n1", "a pin was undone: {shard}");
     }
     Ok(())

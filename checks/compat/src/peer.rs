@@ -1,4 +1,4 @@
-//! Peer messages: captured from a release's node, and replayed to the current one.
+//! Peer messages: captured from the last release's node, and replayed to the current one.
 
 use std::path::Path;
 
@@ -85,9 +85,9 @@ pub(crate) fn check_decoding(messages: &Facts) -> Result<()> {
 }
 
 /// Connects to a current node as the release's node did. It must accept that node's card, and send it back in the release's encoding.
-pub(crate) fn check_gossip(sandbox: &Sandbox, messages: &Facts) -> Result<()> {
+pub(crate) fn check_gossip(binary: &Path, messages: &Facts) -> Result<()> {
     let cards = message(messages, "gossip-cards")?;
-    let node = Node::spawn(sandbox, &NodeSpec::new("n2", 3, false)?)?;
+    let node = Node::spawn(Sandbox::new(binary, &["n1", "n2"])?, &NodeSpec::new("n2", 3)?)?;
     block_on(async {
         let link = PeerLink::connect(&node, &message(messages, "hello")?).await?;
         // A digest with the node's own card makes it send all other cards.
@@ -102,19 +102,6 @@ pub(crate) fn check_gossip(sandbox: &Sandbox, messages: &Facts) -> Result<()> {
         );
         Ok(())
     })
-}
-
-pub(crate) const GOLDEN_DIRECTORY: &str = "checks/fuzz/golden";
-
-/// The bytes that a checkout's own tests pin in `directory`. Comparing them with a release's detects files that were rewritten.
-pub(crate) fn golden_bytes(directory: &Path) -> Result<Facts> {
-    let mut facts = Facts::new();
-    for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        let hex = std::fs::read_to_string(entry.path())?.replace('\n', "");
-        facts.insert(format!("{} = {hex}", entry.file_name().display()));
-    }
-    Ok(facts)
 }
 
 fn round_trip<M: Message + Default>(messages: &Facts, name: &str) -> Result<M> {

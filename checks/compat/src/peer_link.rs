@@ -35,7 +35,7 @@ pub(crate) struct PeerLink {
 
 impl PeerLink {
     /// Connects with the certificate of the node that `hello` names. The address and the clock in `hello` are overridden.
-    pub(crate) async fn connect(node: &Node<'_>, hello: &[u8]) -> Result<PeerLink> {
+    pub(crate) async fn connect(node: &Node, hello: &[u8]) -> Result<PeerLink> {
         let name = Hello::decode(hello)?.name;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(node.sandbox.path("ca/ca.pem"))?)?;

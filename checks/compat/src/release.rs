@@ -1,11 +1,12 @@
-//! The directories in `checks/compat/releases`, and the names of their files.
+//! The releases: their directories in `checks/compat/releases`, the names of their files, and their binaries.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::{fmt, fs};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use crate::facts::Facts;
+use crate::scenario::Scenario;
 
 pub(crate) const COMMIT: &str = "commit.txt";
 pub(crate) const SCENARIO: &str = "scenario.txt";
@@ -13,18 +14,8 @@ pub(crate) const DATA: &str = "data.tar.zst";
 pub(crate) const DATA_EXPECTED: &str = "data-expected.txt";
 pub(crate) const BACKUP: &str = "backup.tar.zst";
 pub(crate) const BACKUP_EXPECTED: &str = "backup-expected.txt";
-pub(crate) const CONFIGURATION: &str = "weft.toml";
-pub(crate) const KEYS: &str = "keys.txt";
-pub(crate) const FLAGS: &str = "flags.txt";
-pub(crate) const ROUTES: &str = "routes.txt";
-pub(crate) const METRICS: &str = "metrics.txt";
-pub(crate) const JSON_FIELDS: &str = "json-fields.txt";
 pub(crate) const DESCRIPTORS: &str = "descriptors.binpb";
-pub(crate) const PEER_MESSAGES: &str = "peer-messages.txt";
 pub(crate) const GOLDEN_BYTES: &str = "golden-bytes.txt";
-pub(crate) const KAFKA_VERSIONS: &str = "kafka-versions.txt";
-pub(crate) const SDK_PROGRAM: &str = "sdk_program.rs";
-pub(crate) const SDK_SIGNATURES: &str = "sdk_signatures.rs";
 
 /// A recorded release. Releases are numbered from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,35 +26,33 @@ pub(crate) fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
+/// Returns the path of a file or directory in `checks/compat`.
+pub(crate) fn gate_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+}
+
 impl Release {
     /// All recorded releases, oldest first.
     pub(crate) fn all() -> Result<Vec<Release>> {
         let mut releases = Vec::new();
-        for entry in fs::read_dir(repository().join("checks/compat/releases"))? {
+        for entry in fs::read_dir(gate_path("releases"))? {
             releases.push(Release(entry?.file_name().to_string_lossy().parse().context("parse a release number")?));
         }
         releases.sort();
         Ok(releases)
     }
 
+    pub(crate) fn last() -> Result<Release> {
+        Release::all()?.pop().context("checks/compat/releases is empty")
+    }
+
     pub(crate) fn path(self, file: &str) -> PathBuf {
-        repository().join("checks/compat/releases").join(self.0.to_string()).join(file)
+        gate_path("releases").join(self.0.to_string()).join(file)
     }
 
-    pub(crate) fn read(self, file: &str) -> Result<String> {
-        fs::read_to_string(self.path(file)).with_context(|| format!("read {file} of release {}", self.0))
-    }
-
-    /// Reads a list. An empty one is an error, because a comparison with it could not fail.
-    pub(crate) fn read_facts(self, file: &str) -> Result<Facts> {
-        let facts: Facts = self.read(file)?.lines().map(str::to_owned).collect();
-        ensure!(!facts.is_empty(), "{file} of release {} is empty", self.0);
-        Ok(facts)
-    }
-
-    pub(crate) fn write_facts(self, file: &str, facts: &Facts) -> Result<()> {
-        let lines: Vec<&str> = facts.iter().map(String::as_str).collect();
-        Ok(fs::write(self.path(file), lines.join("\n") + "\n")?)
+    /// Returns the commands with which the release was recorded.
+    pub(crate) fn scenario(self) -> Result<Scenario> {
+        Scenario::read(&self.path(SCENARIO), self)
     }
 
     /// Each release has added one feature level.
@@ -79,5 +68,42 @@ impl Release {
     /// Releases 1 and 2 have no Kafka listener.
     pub(crate) fn has_kafka(self) -> bool {
         self.0 > 2
+    }
+
+    /// Releases 1 to 3 have no idempotency keys or queued calls.
+    pub(crate) fn has_durable_calls(self) -> bool {
+        self.0 > 3
+    }
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "release {}", self.0)
+    }
+}
+
+/// The `weft` binary of a release, written as `NUMBER=FILE`.
+#[derive(Clone)]
+pub(crate) struct ReleasedBinary {
+    pub(crate) release: Release,
+    pub(crate) path: PathBuf,
+}
+
+impl FromStr for ReleasedBinary {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<ReleasedBinary> {
+        let (number, file) = text.split_once('=').context("expected NUMBER=FILE")?;
+        Ok(ReleasedBinary { release: Release(number.parse()?), path: Path::new(file).canonicalize()? })
+    }
+}
+
+/// The released binaries that the command line names.
+pub(crate) struct Binaries(pub(crate) Vec<ReleasedBinary>);
+
+impl Binaries {
+    pub(crate) fn of(&self, release: Release) -> Result<&Path> {
+        let binary = self.0.iter().find(|binary| binary.release == release);
+        Ok(&binary.with_context(|| format!("the binary of {release} is needed: add {}=FILE", release.0))?.path)
     }
 }

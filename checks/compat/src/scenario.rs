@@ -1,6 +1,7 @@
 //! Parses and runs `scenario.txt`, whose first lines describe the format.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -8,7 +9,7 @@ use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 use weft_sdk::Client;
 
-use crate::facts::Facts;
+use crate::facts::{Facts, json_values};
 use crate::node::Node;
 use crate::release::Release;
 use crate::{block_on, endpoints, kafka};
@@ -20,8 +21,12 @@ const INSTANCE_ADDRESS: &str = "127.87.69.70:7499";
 pub(crate) struct Scenario(Vec<(String, String)>);
 
 impl Scenario {
-    /// Keeps the lines of `text` that apply to `release`.
-    pub(crate) fn parse(text: &str, release: Release) -> Result<Scenario> {
+    /// Reads the lines of a file that apply to `release`.
+    pub(crate) fn read(path: &Path, release: Release) -> Result<Scenario> {
+        Scenario::parse(&std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?, release)
+    }
+
+    fn parse(text: &str, release: Release) -> Result<Scenario> {
         let mut steps = Vec::new();
         let mut section = "";
         for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -49,17 +54,36 @@ impl Scenario {
         lines.join("\n") + "\n"
     }
 
-    /// Runs the steps of these sections, and returns what `facts` extracts from their output.
-    pub(crate) fn run(&self, sections: &[&str], node: &Node, facts: fn(&str, &[Value]) -> Facts) -> Result<Facts> {
-        let mut all = Facts::new();
-        for (_, step) in self.0.iter().filter(|(section, _)| sections.contains(&section.as_str())) {
+    /// Returns the steps of these sections, in the order of the file.
+    pub(crate) fn steps<'a>(&'a self, sections: &'a [&str]) -> impl Iterator<Item = Step<'a>> {
+        self.0.iter().filter(|(section, _)| sections.contains(&section.as_str())).map(|(_, step)| {
             let (command, input) = step.split_once(" <<< ").unwrap_or((step, ""));
-            std::fs::write(node.sandbox.path("input"), input.trim_matches('\'').replace("\\n", "\n"))?;
-            let documents = run_step(command, node).with_context(|| format!("`{command}` failed"))?;
-            let name: Vec<&str> = command.split(' ').take_while(|word| !word.starts_with("--")).collect();
-            all.extend(facts(&name.join(" "), &documents));
+            Step { command, input }
+        })
+    }
+
+    /// Runs the steps of these sections, and returns the values in their output.
+    pub(crate) fn run(&self, sections: &[&str], node: &Node) -> Result<Facts> {
+        let mut facts = Facts::new();
+        for step in self.steps(sections) {
+            let name: Vec<&str> = step.command.split(' ').take_while(|word| !word.starts_with("--")).collect();
+            facts.extend(json_values(&name.join(" "), &step.run(node)?));
         }
-        Ok(all)
+        Ok(facts)
+    }
+}
+
+/// One line of a scenario.
+pub(crate) struct Step<'a> {
+    pub(crate) command: &'a str,
+    input: &'a str,
+}
+
+impl Step<'_> {
+    /// Returns the JSON documents that the step printed.
+    pub(crate) fn run(&self, node: &Node) -> Result<Vec<Value>> {
+        std::fs::write(node.sandbox.path("input"), self.input.trim_matches('\'').replace("\\n", "\n"))?;
+        run_step(self.command, node).with_context(|| format!("`{}` failed", self.command))
     }
 }
 

@@ -227,13 +227,10 @@ impl Cluster {
         let peer_listen = relayed.map_or(&node.peer, |relayed| &relayed.listen);
         command.args(["--listen", &node.listen, "--peer-listen", peer_listen, "--admin-listen", &node.admin]);
         command.envs(relayed.map(|relayed| ("WEFT_NODE__PEER_ADVERTISE", &relayed.relay)));
-        // Other versions may not have the Thrift listener.
-        if self.other.is_none() {
-            command.args(["--set", &format!("thrift.listen={}", node.thrift), "--set", "thrift.tls.plain=true"]);
-            for (key, ending) in [("cert", "pem"), ("key", "key")] {
-                let file = root.join(format!("ca/{}.{ending}", node.name));
-                command.args(["--set", &format!("thrift.tls.{key}={}", file.display())]);
-            }
+        command.args(["--set", &format!("thrift.listen={}", node.thrift), "--set", "thrift.tls.plain=true"]);
+        for (key, ending) in [("cert", "pem"), ("key", "key")] {
+            let file = root.join(format!("ca/{}.{ending}", node.name));
+            command.args(["--set", &format!("thrift.tls.{key}={}", file.display())]);
         }
         if self.variables.iter().any(|(name, _)| name.starts_with("WEFT_KAFKA__")) {
             command.args(["--set", &format!("kafka.listen={}", node.kafka)]);

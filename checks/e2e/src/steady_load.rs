@@ -43,17 +43,6 @@ pub(crate) async fn under_load(
     report: &mut Report,
     operation: impl AsyncFnOnce(&mut Report) -> Result<()>,
 ) -> Result<()> {
-    let _servers = registered_servers(python, directory, host, nodes)?;
-    load(python, nodes, None, report, operation).await
-}
-
-/// Starts and registers the two instances that the load calls.
-pub(crate) fn registered_servers(
-    python: &Python,
-    directory: &Path,
-    host: &str,
-    nodes: &[String],
-) -> Result<[Server; 2]> {
     // The instances have different home nodes, so that two homes fail over.
     let servers = servers(python, directory, host)?;
     for (server, node) in servers.iter().zip(nodes) {
@@ -61,7 +50,7 @@ pub(crate) fn registered_servers(
         // No gRPC health check, which would mark a merely busy instance as unhealthy.
         weft(&["--server", node, "service", "register", SERVICE, "--address", address])?;
     }
-    Ok(servers)
+    load(python, nodes, report, operation).await
 }
 
 /// Starts the two instances that the load calls.
@@ -69,12 +58,10 @@ pub(crate) fn servers(python: &Python, directory: &Path, host: &str) -> Result<[
     Ok([python.server_on(host, "first", directory, "")?, python.server_on(host, "second", directory, "")?])
 }
 
-/// Like `under_load`, but the caller has registered the two instances. Single events may fail with an error that
-/// contains `unknown_outcome`; they may or may not be stored.
+/// Like `under_load`, but the caller has registered the two instances.
 pub(crate) async fn load(
     python: &Python,
     nodes: &[String],
-    unknown_outcome: Option<&str>,
     report: &mut Report,
     operation: impl AsyncFnOnce(&mut Report) -> Result<()>,
 ) -> Result<()> {
@@ -99,11 +86,6 @@ pub(crate) async fn load(
     let mut published = PublishCounts::default();
     for single in singles {
         published.add(single.await??);
-    }
-    if let Some(text) = unknown_outcome {
-        published.unknown =
-            published.errors.extract_if(.., |error, _| error.contains(text)).map(|(_, count)| count).sum();
-        report.figure("single_events_unknown", published.unknown);
     }
     check_events("single_events", published, observed_singles, report).await
 }
@@ -147,7 +129,7 @@ async fn publish(client: Client, running: Arc<AtomicBool>) -> Result<PublishCoun
     let published = producer.close().await.context("close the producer")?;
     let failed = published.failed + published.unknown;
     let errors = (failed > 0).then(|| ("not published".to_owned(), failed)).into_iter().collect();
-    Ok(PublishCounts { confirmed: published.events, unknown: 0, errors })
+    Ok(PublishCounts { confirmed: published.events, errors })
 }
 
 /// Starts clients that publish one event per request at a fixed rate. Their server lists start at different nodes.
@@ -182,8 +164,6 @@ fn publish_singly(nodes: &[String], running: &Arc<AtomicBool>) -> Vec<JoinHandle
 #[derive(Default)]
 struct PublishCounts {
     confirmed: u64,
-    /// Events that failed with a permitted error, and may be stored.
-    unknown: u64,
     /// The number of occurrences of each error.
     errors: BTreeMap<String, u64>,
 }
@@ -221,7 +201,7 @@ async fn check_events(
     mut observed: ObserverTask,
     report: &mut Report,
 ) -> Result<()> {
-    let PublishCounts { confirmed, unknown, errors } = published;
+    let PublishCounts { confirmed, errors } = published;
     report.check(errors.is_empty(), || format!("publishes failed ({what}): {errors:?}"));
     report.figure(what, confirmed);
     let all = tokio::time::timeout(OBSERVE_TIMEOUT, observed.seen.wait_for(|seen| *seen >= confirmed)).await.is_ok();
@@ -232,6 +212,6 @@ async fn check_events(
         observed.task.abort();
     }
     ensure!(all, "only {seen} of {confirmed} events were observed in {OBSERVE_TIMEOUT:?}");
-    report.check(seen <= confirmed + unknown, || format!("{seen} events were observed, {confirmed} published"));
+    report.check(seen <= confirmed, || format!("{seen} events were observed, {confirmed} published"));
     Ok(())
 }

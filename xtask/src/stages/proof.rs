@@ -14,7 +14,6 @@ use super::stage::{self, Stage};
 use super::{RunArgs, build, kafka_clients, sdks};
 use crate::commands::{dev_binary, target_directory};
 use crate::install::QUICK_PROFILE;
-use crate::release;
 
 /// The checks that every release must pass. A new one replaces another, so that a release stays within 150 minutes on two cores.
 const RELEASE_CHECKS: [&str; 14] = [
@@ -61,7 +60,7 @@ pub(crate) fn run(args: &ProofArgs) -> Result<ExitCode> {
 }
 
 fn select(args: &ProofArgs) -> Result<Vec<Stage>> {
-    let all = [simulation(args), builds(), artifacts(), end_to_end(), sdk_checks(), counts(), system()?].concat();
+    let all = [simulation(args), builds(), artifacts(), end_to_end(), sdk_checks(), counts(), system()].concat();
     let included = stage::with_prerequisites(all, |stage| {
         args.all || RELEASE_CHECKS.contains(&stage.name.as_str()) || args.run.only.contains(&stage.name)
     });
@@ -159,7 +158,7 @@ fn counts() -> Vec<Stage> {
     vec![all, slower]
 }
 
-fn system() -> Result<Vec<Stage>> {
+fn system() -> Vec<Stage> {
     let mut stages = Vec::new();
     for check in &LONG_CHECKS {
         let mut stage = system_stage(check.args, &["step", "e2e", check.args]);
@@ -168,10 +167,8 @@ fn system() -> Result<Vec<Stage>> {
         }
         stages.extend(with_faults(stage, check));
     }
-    for number in 1..release::released_commits()?.len() {
-        stages.push(system_stage(&format!("release {number} upgrade"), &["step", "upgrade", &number.to_string()]));
-    }
-    Ok(stages)
+    stages.push(system_stage("upgrade-paths", &["step", "e2e", "upgrade-paths"]));
+    stages
 }
 
 fn system_stage(name: &str, args: &[&str]) -> Stage {

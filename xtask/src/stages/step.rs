@@ -53,7 +53,7 @@ pub(crate) enum Step {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
     },
-    /// Runs an end-to-end check that needs the container image or the last release.
+    /// Runs an end-to-end check that needs the container image or released binaries.
     E2e {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
@@ -61,17 +61,13 @@ pub(crate) enum Step {
     Book,
     Package,
     ImageTwice,
-    /// Checks the rolling upgrade from a release.
-    Upgrade {
-        release: usize,
-    },
 }
 
 impl Step {
     pub(crate) fn run(self) -> Result<()> {
         match self {
             Step::BuildBinaries => build::binaries(),
-            Step::BuildChecks => build::binaries_of(&["weft-e2e", "hello", "quickstart"]),
+            Step::BuildChecks => build::binaries_of(&["weft-e2e", "weft-compat", "hello", "quickstart"]),
             Step::BuildSimulator => build::optimised_scenarios().map(drop),
             Step::BuildLastRelease => {
                 release::binary_of(release::released_commits()?.last().context("there is no release")?).map(drop)
@@ -93,7 +89,6 @@ impl Step {
             Step::Book => linters::book(),
             Step::Package => linters::package(),
             Step::ImageTwice => release::image_twice(),
-            Step::Upgrade { release } => tasks::upgrade(release, &[]),
         }
     }
 }

@@ -189,7 +189,7 @@ async fn run_steps(cluster: &Cluster, steps: &[Step], python: &Python, args: &Ar
     let (quiet, disruptive): (Vec<Step>, Vec<Step>) = steps.iter().partition(|step| step.is_graceful());
     let client_sees = [release.ip().await?];
     if !quiet.is_empty() {
-        steady_load::load(python, &client_sees, None, report, async |report: &mut Report| {
+        steady_load::load(python, &client_sees, report, async |report: &mut Report| {
             for step in quiet {
                 let taken = run_step(step, &release, args.frame.how);
                 timed(step, &load, report, taken).await?;

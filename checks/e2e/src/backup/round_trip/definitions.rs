@@ -134,7 +134,7 @@ async fn create_services(client: &Client, dice: &mut Dice, instance: &str) -> Re
         routes: list(dice, "http://*/other"),
         ..ServiceSettings::default()
     };
-    if dice.flip() && client.cluster().status().await?.feature_level >= 3 {
+    if dice.flip() {
         services.set_oneway_methods("thrift:Cart", vec!["thrift:Cart/touch".to_owned()]).await?;
     }
     for (name, mut settings) in [("greeter", grpc), ("thrift:Cart", thrift), ("http:shop", http)] {
@@ -149,7 +149,6 @@ async fn create_services(client: &Client, dice: &mut Dice, instance: &str) -> Re
 async fn create_access(client: &Client, dice: &mut Dice) -> Result<()> {
     let permissions =
         [Permission::Publish, Permission::Subscribe, Permission::Call, Permission::Register, Permission::Admin];
-    let level = client.cluster().status().await?.feature_level;
     for number in 0..dice.within(1..4) {
         let mut patterns = |pattern: &str| if dice.flip() { vec![pattern.to_owned()] } else { Vec::new() };
         let mut role = Role {
@@ -160,11 +159,11 @@ async fn create_access(client: &Client, dice: &mut Dice) -> Result<()> {
             allows: vec![dice.pick(&permissions).into()],
             ..Role::default()
         };
-        if level >= 3 && dice.flip() {
+        if dice.flip() {
             role.allows = vec![Permission::Call.into()];
             role.services = vec!["*".into()];
             role.methods = vec!["get".into(), "GET /cart".into()];
-            role.trial = level >= 6 && dice.flip();
+            role.trial = dice.flip();
         }
         let role = client.access().set_role(role).await?;
         client.access().grant(&role.name, dice.pick(&["alice", "group:ops", "anonymous"])).await?;

@@ -10,18 +10,16 @@ mod settings;
 mod topics;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use weft_common::rng::SeededRng;
-use weft_e2e::cluster::{Cluster, binary};
+use weft_e2e::cluster::{Cluster, command};
 use weft_sdk::{Ack, Client, Event, StartAt};
 
-use self::observe::{Facts, Scope};
+use self::observe::Facts;
 use crate::harness;
 use crate::report::Report;
 
@@ -49,19 +47,15 @@ pub(crate) struct Args {
     /// The number of seeds.
     #[arg(long, default_value_t = 30)]
     seeds: u64,
-    /// Build and back up the state with this `weft` of release 2, and compare only what its backups contain.
-    #[arg(long, value_name = "PATH")]
-    source: Option<PathBuf>,
     /// Also switch to a mirror of the state, and compare that cluster too.
-    #[arg(long, conflicts_with = "source")]
+    #[arg(long)]
     mirror: bool,
 }
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
     let mut report = harness::report("backup-round-trip", args.frame.how);
-    if args.source.is_none()
-        && args.frame.how.is_none()
+    if args.frame.how.is_none()
         && let Err(error) = Box::pin(settings::check(args.frame.keep, &mut report)).await
     {
         report.fail(format!("{error:#}"));
@@ -104,14 +98,13 @@ impl Dice {
 #[derive(Clone)]
 struct Site {
     client: Client,
-    program: PathBuf,
     servers: String,
 }
 
 impl Site {
-    async fn of(cluster: &Cluster, program: &Path) -> Result<Site> {
+    async fn of(cluster: &Cluster) -> Result<Site> {
         let client = Client::builder().servers(cluster.addresses()).timeout(TIMEOUT).connect().await?;
-        Ok(Site { client, program: program.to_owned(), servers: cluster.addresses().join(",") })
+        Ok(Site { client, servers: cluster.addresses().join(",") })
     }
 
     fn in_namespace(&self, namespace: &str) -> Site {
@@ -120,7 +113,7 @@ impl Site {
 
     /// Runs a command in the client's namespace, and returns its output.
     fn weft(&self, arguments: &[&str]) -> Result<Vec<u8>> {
-        let mut command = Command::new(&self.program);
+        let mut command = command()?;
         command.args(["--server", &self.servers, "--namespace", self.client.namespace()]).args(arguments);
         let output = command.output().context("start weft")?;
         ensure!(
@@ -164,34 +157,29 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
     let location = location.to_str().context("a directory with a plain name")?;
     // With three nodes, most requests are forwarded to a shard leader.
     let nodes = if seed % 3 == 2 { 3 } else { 1 };
-    let scope = if args.source.is_some() { Scope::Release2 } else { Scope::All };
     // The instances and webhooks of the state point here.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").context("listen as an instance")?;
     let instance = listener.local_addr()?.to_string();
 
-    let source_program = args.source.clone().map_or_else(binary, Ok)?;
     let mut expected = None;
     let back_up = async |cluster: &mut Cluster, report: &mut Report| {
-        let site = Site::of(cluster, &source_program).await?;
+        let site = Site::of(cluster).await?;
         let ticking = definitions::start_ticking(&site).await?;
         Box::pin(topics::create(&site, &mut dice, directory.path())).await?;
         definitions::create(&site, &mut dice, &instance, ticking).await?;
-        if scope == Scope::All {
-            kafka_groups::create(&site, &mut dice).await?;
-        }
-        let facts = expected.insert(Box::pin(back_up(&site, location, scope)).await?);
+        kafka_groups::create(&site, &mut dice).await?;
+        let facts = expected.insert(Box::pin(back_up(&site, location)).await?);
         if args.mirror {
             let switch = async |standby: &mut Cluster, _: &mut Report| Box::pin(switch_to(standby, &site, facts)).await;
             harness::run_on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, switch).await;
         }
         Ok(())
     };
-    harness::run_on(Cluster::start_other(nodes, VARIABLES, &source_program).await?, args.frame.keep, report, back_up)
-        .await;
+    harness::run_on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, back_up).await;
     let Some(expected) = expected else { return Ok(()) };
 
     let restore = async |cluster: &mut Cluster, _: &mut Report| {
-        let site = Site::of(cluster, &binary()?).await?;
+        let site = Site::of(cluster).await?;
         // In a cluster that has had topics, the restored ones cannot keep their IDs.
         for _ in 0..seed % 2 * 20 {
             site.client.topics().create("earlier", 1).await?;
@@ -200,7 +188,7 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
         let flags: &[&str] = if args.frame.how.is_some() { &["--no-retention"] } else { &[] };
         let command = [&["backup", "restore", "--from", location], flags].concat();
         site.json(&command)?;
-        compare(&expected, &observe::facts(&site, scope).await?).context("after the restore")?;
+        compare(&expected, &observe::facts(&site).await?).context("after the restore")?;
 
         // A killed node replays its journal, and one that shuts down loads a checkpoint.
         if dice.flip() {
@@ -212,29 +200,29 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
         cluster.wait_healthy(TIMEOUT).await?;
         let again = site.json(&command)?;
         ensure!(again["before"] == again["events"], "a second restore stored events: {again}");
-        compare(&expected, &observe::facts(&site, scope).await?).context("after a restart and a second restore")?;
-        Box::pin(check_deliveries(&site, scope)).await
+        compare(&expected, &observe::facts(&site).await?).context("after a restart and a second restore")?;
+        Box::pin(check_deliveries(&site)).await
     };
     harness::run_on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, restore).await;
     Ok(())
 }
 
 async fn switch_to(standby: &Cluster, source: &Site, expected: &Facts) -> Result<()> {
-    let site = Site::of(standby, &binary()?).await?;
+    let site = Site::of(standby).await?;
     site.json(&["mirror", "switch", "--from", &source.servers])?;
-    compare(expected, &observe::facts(&site, Scope::All).await?).context("after the switch")?;
-    Box::pin(check_deliveries(&site, Scope::All)).await
+    compare(expected, &observe::facts(&site).await?).context("after the switch")?;
+    Box::pin(check_deliveries(&site)).await
 }
 
 /// Creates a backup, and returns what clients observed both before and after it.
-async fn back_up(site: &Site, location: &str, scope: Scope) -> Result<Facts> {
-    let mut before = observe::facts(site, scope).await?;
+async fn back_up(site: &Site, location: &str) -> Result<Facts> {
+    let mut before = observe::facts(site).await?;
     site.client.topics().create(TIMER, 1).await?;
     let due = Event { deliver_at_ms: now_ms() + 1_000, ..weft_sdk::event("key", "due") };
     site.client.publish(TIMER, vec![due], Ack::Committed).await?.remove(0)?;
     for _ in 0..5 {
         site.json(&["backup", "create", "--to", location])?;
-        let after = observe::facts(site, scope).await?;
+        let after = observe::facts(site).await?;
         if after == before {
             return Ok(after);
         }
@@ -244,14 +232,12 @@ async fn back_up(site: &Site, location: &str, scope: Scope) -> Result<Facts> {
 }
 
 /// Checks that the restored cluster delivers its delayed event and its dead letters.
-async fn check_deliveries(site: &Site, scope: Scope) -> Result<()> {
-    if scope == Scope::All {
-        let timer = async || Ok::<_, anyhow::Error>(site.client.topics().describe(TIMER).await?.partitions.remove(0));
-        until("the delayed event is due", async || Ok(timer().await?.delayed == Some(0))).await?;
-        let batches = observe::batches(&site.client, TIMER).await?;
-        let events: u32 = batches.iter().map(|stored| stored.batch.count()).sum();
-        ensure!(events == 1, "one delayed event became {events} events");
-    }
+async fn check_deliveries(site: &Site) -> Result<()> {
+    let timer = async || Ok::<_, anyhow::Error>(site.client.topics().describe(TIMER).await?.partitions.remove(0));
+    until("the delayed event is due", async || Ok(timer().await?.delayed == Some(0))).await?;
+    let batches = observe::batches(&site.client, TIMER).await?;
+    let events: u32 = batches.iter().map(|stored| stored.batch.count()).sum();
+    ensure!(events == 1, "one delayed event became {events} events");
     for topic in site.client.in_namespace("*").topics().list().await? {
         let client = site.client.in_namespace(&topic.namespace);
         let groups = client.groups().list(Some(&topic.name)).await?;

@@ -16,30 +16,20 @@ use super::{Site, TIMER, until};
 /// Observations by name.
 pub(super) type Facts = BTreeMap<String, String>;
 
-/// What a backup is expected to contain.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scope {
-    All,
-    /// No delayed events, pending redeliveries, tick numbers or Kafka groups.
-    Release2,
-}
-
-pub(super) async fn facts(site: &Site, scope: Scope) -> Result<Facts> {
+pub(super) async fn facts(site: &Site) -> Result<Facts> {
     let mut facts = Facts::new();
     let all = site.client.in_namespace("*");
     for topic in all.topics().list().await?.into_iter().filter(|topic| topic.name != TIMER) {
         let site = site.in_namespace(&topic.namespace);
-        let mut observer = TopicObserver { client: &site.client, topic: &topic, scope, facts: &mut facts };
+        let mut observer = TopicObserver { client: &site.client, topic: &topic, facts: &mut facts };
         Box::pin(observer.observe(&site)).await.with_context(|| format!("observe topic {}", topic.name))?;
     }
     for service in all.services().list().await? {
         let descriptors = site.client.in_namespace(&service.namespace).services().descriptors(&service.name).await?;
         facts.insert(format!("service {}", service.name), format!("{service:?} {}", digest(&descriptors)));
     }
-    if scope == Scope::All {
-        super::kafka_groups::observe(site, &mut facts).await?;
-        facts.insert("services in the export".into(), site.export(&["services"])?);
-    }
+    super::kafka_groups::observe(site, &mut facts).await?;
+    facts.insert("services in the export".into(), site.export(&["services"])?);
     let access = site.client.access();
     facts.insert("roles".into(), format!("{:?}", access.roles().await?));
     facts.insert("grants".into(), format!("{:?}", access.grants().await?));
@@ -65,7 +55,6 @@ fn digest(bytes: &[u8]) -> String {
 struct TopicObserver<'a> {
     client: &'a Client,
     topic: &'a Topic,
-    scope: Scope,
     facts: &'a mut Facts,
 }
 
@@ -91,12 +80,9 @@ impl TopicObserver<'_> {
         .await?;
         for partition in &described.partitions {
             let index = partition.partition;
-            // A backup by release 2 does not show whether compaction or a size limit removed the first events.
-            let is_ambiguous = self.scope == Scope::Release2 && self.topic.retention.is_some_and(|it| it.compacted());
-            let start = partition.start_offset.filter(|_| !is_ambiguous);
             let bytes = partition.bytes.filter(|_| !self.is_truncated());
-            self.note(&format!("partition {index}"), (start, partition.end_offset, bytes));
-            if self.scope == Scope::All && partition.delayed() > 0 {
+            self.note(&format!("partition {index}"), (partition.start_offset, partition.end_offset, bytes));
+            if partition.delayed() > 0 {
                 self.delayed(index).await?;
             }
         }
@@ -149,10 +135,7 @@ impl TopicObserver<'_> {
         for group in described.groups {
             let settings = group.group.map(|it| Group { id: 0, created_ms: 0, start: 0, ack_deadline_ms: 0, ..it });
             self.note(&format!("group {}", group.name), settings);
-            for mut cursor in group.cursors {
-                if self.scope == Scope::Release2 {
-                    cursor = GroupCursor { retrying: 0, lag: 0, ..cursor };
-                }
+            for cursor in group.cursors {
                 let name = format!("group {} cursor {}", group.name, cursor.partition);
                 self.note(&name, GroupCursor { in_flight: 0, missed: 0, expired: 0, ..cursor });
             }
@@ -178,10 +161,8 @@ impl TopicObserver<'_> {
         }
         for schedule in self.client.schedules().list().await?.into_iter().filter(|it| it.topic == *topic) {
             let name = format!("schedule {}", schedule.name);
-            if self.scope == Scope::All {
-                let described = self.client.schedules().describe(&schedule.name).await?;
-                self.note(&format!("{name} ticks"), (described.partition, described.ticks, described.last_ms));
-            }
+            let described = self.client.schedules().describe(&schedule.name).await?;
+            self.note(&format!("{name} ticks"), (described.partition, described.ticks, described.last_ms));
             self.note(&name, Schedule { created_ms: 0, ..schedule });
         }
         Ok(())

@@ -10,10 +10,6 @@ use super::{Dice, now_ms};
 
 /// Creates an alias with every section of a policy, an owned Thrift service, and an HTTP service that has only routes.
 pub(super) async fn create(client: &Client, dice: &mut Dice) -> Result<()> {
-    let level = client.cluster().status().await?.feature_level;
-    if level < 3 {
-        return Ok(());
-    }
     let services = client.services();
     let create =
         |service: &str| ConfigureServiceRequest { service: service.into(), create: true, ..Default::default() };
@@ -21,25 +17,20 @@ pub(super) async fn create(client: &Client, dice: &mut Dice) -> Result<()> {
         grpc_services: vec!["shop.Orders".into(), "shop.Returns".into()],
         idempotent_methods: vec!["shop.Orders/Get".into()],
         set_idempotent_methods: true,
-        policies: vec![
-            Policy { split_fallback: (level >= 4).then(|| dice.flip()), ..service_policy(dice) },
-            method_policy(dice),
-        ],
+        policies: vec![Policy { split_fallback: Some(dice.flip()), ..service_policy(dice) }, method_policy(dice)],
         set_policies: true,
         ..create("orders")
     };
     services.update(alias).await?;
     services.update(ConfigureServiceRequest { balance: Balance::Owned.into(), ..create("thrift:Counter") }).await?;
-    let drain_timeout_ms = if level >= 4 { dice.within(1..90_000) } else { 0 };
+    let drain_timeout_ms = dice.within(1..90_000);
     let ownership = Some(KeyOwnership { serial: dice.flip(), slots: dice.within(1..64), drain_timeout_ms });
     services.set_policy("thrift:Counter", Policy { ownership, ..Policy::default() }, &["ownership"]).await?;
     let routes = vec!["http://planned.example".into()];
     services.update(ConfigureServiceRequest { routes, set_routes: true, ..create("http:planned") }).await?;
-    if level >= 5 {
-        services.set_policy("http:planned", Policy { public: true, ..Policy::default() }, &["public"]).await?;
-        let policies = vec![Policy { aliases: vec!["db:5432".into()], external: dice.flip(), ..Policy::default() }];
-        services.update(ConfigureServiceRequest { policies, set_policies: true, ..create("tcp:db") }).await?;
-    }
+    services.set_policy("http:planned", Policy { public: true, ..Policy::default() }, &["public"]).await?;
+    let policies = vec![Policy { aliases: vec!["db:5432".into()], external: dice.flip(), ..Policy::default() }];
+    services.update(ConfigureServiceRequest { policies, set_policies: true, ..create("tcp:db") }).await?;
     Ok(())
 }
 

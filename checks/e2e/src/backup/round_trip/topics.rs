@@ -42,18 +42,13 @@ enum History {
 /// Creates a topic of each history, in a random order. Files to upload are written in `directory`.
 pub(super) async fn create(site: &Site, dice: &mut Dice, directory: &Path) -> Result<()> {
     use History::{Compacted, Deduplicated, Deleted, Drained, Files, Grown, Plain, Trimmed, Truncated};
-    let level = site.client.cluster().status().await?.feature_level;
-    let is_level_3 = level >= 3;
-    let mut histories = vec![Plain, Deduplicated, Trimmed, Drained, Compacted, Files, Deleted];
-    if level >= 4 {
-        histories.extend([Truncated, Grown]);
-    }
+    let mut histories = vec![Plain, Deduplicated, Trimmed, Drained, Compacted, Files, Deleted, Truncated, Grown];
     while !histories.is_empty() {
         let history = dice.pick(&histories);
         histories.retain(|other| *other != history);
         let site = site.in_namespace(dice.pick(&NAMESPACES));
         let name = format!("{history:?}").to_lowercase();
-        let mut builder = TopicBuilder { client: &site.client, name: &name, history, dice, is_level_3, published: 0 };
+        let mut builder = TopicBuilder { client: &site.client, name: &name, history, dice, published: 0 };
         Box::pin(builder.build(&site, directory)).await.with_context(|| format!("build topic {name}"))?;
     }
     Ok(())
@@ -64,7 +59,6 @@ struct TopicBuilder<'a> {
     name: &'a str,
     history: History,
     dice: &'a mut Dice,
-    is_level_3: bool,
     /// Makes each event's data unique.
     published: u32,
 }
@@ -74,7 +68,7 @@ impl TopicBuilder<'_> {
         let partitions = self.dice.within(1..4);
         let event_bytes_max = self.dice.pick(&[0, 128 << 10, 2 << 20]);
         let window_ms = if self.history == History::Deduplicated { self.dice.within(DAY_MS / 2..DAY_MS) } else { 0 };
-        let is_murmur2 = self.is_level_3 && matches!(self.history, History::Compacted | History::Files);
+        let is_murmur2 = matches!(self.history, History::Compacted | History::Files);
         let request = CreateTopicRequest {
             name: self.name.to_owned(),
             partitions,
@@ -133,7 +127,7 @@ impl TopicBuilder<'_> {
             id: if self.history == History::Deduplicated { format!("id-{number}") } else { String::new() },
             r#type: "order".into(),
             headers: [("number".to_owned(), number.to_string())].into(),
-            raw_headers: Vec::from_iter(self.is_level_3.then(|| RawHeader { name: "null".into(), value: None })),
+            raw_headers: vec![RawHeader { name: "null".into(), value: None }],
             ttl_s: self.dice.maybe(86_400..100_000).unwrap_or(0),
             ..weft_sdk::event(format!("key-{key}"), data)
         }
@@ -273,11 +267,9 @@ impl TopicBuilder<'_> {
         let mut discarded = groups.parked(self.name, WORKER, "").await?;
         discarded.events.truncate(self.dice.pick(&[0, 1]));
         discarded.discard().await?;
-        if self.client.cluster().status().await?.feature_level >= 3 {
-            let mut retried = groups.parked(self.name, WORKER, "").await?;
-            retried.events.truncate(1);
-            retried.retry().await?;
-        }
+        let mut retried = groups.parked(self.name, WORKER, "").await?;
+        retried.events.truncate(1);
+        retried.retry().await?;
         groups.redeliver(self.name, WORKER, &[(acked.partition, acked.offset, acked.offset)]).await?;
         Ok(())
     }
