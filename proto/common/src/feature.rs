@@ -34,27 +34,12 @@ macro_rules! features {
 
 // The level of a released feature never changes. Add a feature only for a new stored format or peer message.
 features! {
-    /// Registry commands with an ID. Older nodes would run such a command again on each retry.
-    CommandIds = 2,
-    /// Compressed batches.
-    Compression = 2,
-    /// Handlers, schedules, schemas, roles and quotas.
-    DeclarativeObjects = 2,
-    /// Delays and times to live.
-    TimedEvents = 2,
     /// Filters and named observers.
     Filters = 2,
-    /// Moving a consumer group to an offset or time.
-    Seek = 2,
-    /// Publishes that wait until consumer groups have handled them.
-    HandledAcks = 2,
     /// The registry validates a group's dead-letter topic. Older replicas would accept what newer ones reject.
     DeadLetterTopicChecks = 2,
     /// A restore keeps offsets, log times and topic IDs, and a backup includes delayed events.
     Backups = 3,
-    /// Nodes detect a Thrift instance's format on the first call, and identify the client's connection in forwarded calls.
-    /// Older nodes would treat an undetected format as framed binary.
-    ThriftClientInfo = 3,
     /// Service discovery can keep a service that has no instances.
     DeclaredServices = 3,
     /// Partitioners other than the default. Older nodes would put keys in other partitions.
@@ -63,43 +48,12 @@ features! {
     ExtendedEvents = 3,
     /// The Kafka listener, and topics with any name that Kafka allows.
     Kafka = 3,
-    /// Key lookups, conditional publishes, and the unpacked batches that carry them.
-    KeyValue = 3,
-    /// Redrives, dead letters above the maximum event size, and reports of lost consumers.
-    Redrives = 3,
-    /// Producer sequences that wrap.
-    WrappingSequences = 3,
-    /// Batches from which invalid events were skipped.
-    SkippedEvents = 3,
-    /// Deduplication of delayed events.
-    DelayedDeduplication = 3,
-    /// A consumer can release an event without using up a delivery attempt.
-    FreeRelease = 3,
-    /// Nodes exchange call statistics and tapped calls.
-    CallStatistics = 3,
-    /// Stored policies for retries, ejection, limits and traffic.
-    CallPolicies = 3,
-    /// Nodes divide limits by demand. Older nodes always take an equal share.
-    CoordinatedLimits = 3,
-    /// Stored tus metadata. An older node would drop it when it resumes the upload.
-    TusMetadata = 3,
-    /// Links carry raw request targets and interim responses. Older nodes reject the former, and take the latter for the
-    /// final response.
-    HttpExtensions = 3,
     /// Principal names with spaces or non-ASCII characters.
     UnicodePrincipals = 3,
     /// Roles that are limited to methods, and the `tap` permission.
     MethodRoles = 3,
     /// Offsets and IDs are not reused after a restore, a recovery or the re-creation of a topic.
     Histories = 4,
-    /// Backup objects with gaps. Below this level, a rollback can install a release that cannot read them.
-    SparseBackups = 4,
-    /// Acks that publish events.
-    Outputs = 4,
-    /// Keys expire, and the registry records misplaced keys.
-    KeyExpiry = 4,
-    /// Idle producer sessions expire.
-    ProducerExpiry = 4,
     /// Only an event's size limits its key and its raw headers, and an empty key counts as a key for compaction.
     LargeFields = 4,
     /// A topic can be truncated, gain partitions, lower its size limit, and have Kafka settings or a compaction deadline.
@@ -107,41 +61,19 @@ features! {
     /// Replicas enforce the rules between topic features. Below this level the proposer does, because older replicas would
     /// accept what newer ones reject.
     TopicRules = 4,
-    /// Kafka groups can use the consumer protocol, store leader epochs and principals, and have raised limits with eviction.
-    ExtendedKafkaGroups = 4,
-    /// Kafka transactions.
-    KafkaTransactions = 4,
-    /// Leaders find a partition's largest timestamp. Older ones would report an empty partition.
-    KafkaMaxTimestamp = 4,
-    /// Every node returns topic IDs in Metadata responses.
-    KafkaTopicIds = 4,
-    /// Coordinators list the offsets of all their Kafka groups.
-    KafkaOffsetLists = 4,
-    /// A home node tracks the processes that share an instance's lease.
-    LeaseHolders = 4,
     /// Splits can fall back, slots keep serving while they move or get a new epoch, keys in paths are decoded, and nodes
     /// can use each other's spare rate.
     CallIsolation = 4,
-    /// Nodes also exchange call statistics by route and by caller.
-    CallBreakdown = 4,
     /// Idempotency keys and queued calls.
     DurableCalls = 4,
-    /// Health reports. They are not stored, so nodes that support them exchange them at any cluster level.
-    HealthReports = 4,
-    /// Links send large messages in pieces, between nodes that support it.
-    MessagePieces = 4,
     /// A data directory records its cluster's level, so that older binaries reject it.
     RecordedLevel = 4,
     /// A data directory can have body files.
     BodyFiles = 4,
-    /// On a topic with misplaced keys, the client's node checks the key of a conditional publish. Older leaders reject every key.
-    MisplacedKeyChecks = 5,
     /// Replicas repair damaged offset ranges from each other, and record the ranges whose loss an operator has accepted.
     RangeRepair = 5,
     /// Services identify callers by a cookie or a claim, and list the statuses of calls that did not run.
     DurableCallRules = 5,
-    /// Deleting a Kafka group or its offsets includes the offsets that open transactions hold.
-    PendingOffsetDeletion = 5,
     /// The deletion of a topic can require its ID.
     TopicDeletionById = 5,
     /// Sealed segments have index files.
@@ -154,36 +86,18 @@ features! {
     ConsistentCuts = 5,
     /// Users authenticate with SCRAM.
     ScramUsers = 5,
-    /// A Kafka group can have members of both protocols.
-    MixedKafkaGroups = 5,
     /// Agents, TCP services, aliases, public routes, wildcard hosts, cookie keys and the `serve` permission.
     Workloads = 5,
     /// A compacted topic with Kafka's partitioner can gain partitions, and the registry records key lookups, which exclude that.
     CompactedGrowth = 5,
     /// Mirrors, and the read-only topics that they write.
     Mirrors = 5,
-    /// The caller's node calls an instance without its home node.
-    DirectCalls = 5,
-    /// Followers serve observers and Kafka fetches.
-    FollowerReads = 5,
-    /// Compressed batches are stored with a compact envelope table, and gzip from Kafka producers as Zstandard.
-    ZstdBatches = 5,
-    /// Nodes exchange which calls were encrypted, and who used which topic.
-    ObservedAccess = 5,
     /// The registry records which switch has restricted writes.
     WriteModeOwner = 6,
     /// The registry records whether a user's SCRAM credentials are one password.
     SeparatePasswords = 6,
-    /// Health reports list verified replicas. They are not stored, so nodes that support this use it at any cluster level.
-    VerifiedReplicas = 6,
     /// Thrift instances can be registered for sessions, and with the zlib transport.
     ThriftSessions = 6,
-    /// A leader hands over its running deliveries, and their consumers claim them from the next one.
-    DeliveryClaims = 6,
-    /// Shards find waiting delayed events by their event IDs, to replace and cancel them.
-    DelayedEventIds = 6,
-    /// An operator can start a scrub.
-    ScrubRequests = 6,
     /// A data directory has a second copy of its manifest and of each state file.
     CheckpointCopies = 6,
     /// The leaders of a cluster that was below level 5 stay where they are until its nodes change.
@@ -196,8 +110,6 @@ features! {
     HttpHandlers = 6,
     /// A consumer group has a rate limit, a concurrency limit, or a header whose values take turns.
     GroupLimits = 6,
-    /// A group's running and retrying events can be listed, retried at once and dead-lettered.
-    PendingEvents = 6,
     /// A mirror records partial cuts, gaps and the fence of its source, and sets topics aside.
     PartialCuts = 6,
     /// The registry records the time of the last full backup.
@@ -210,8 +122,6 @@ features! {
     TrialRoles = 6,
     /// The agents of Kubernetes pods announce themselves, and service discovery registers their ports.
     PodAgents = 6,
-    /// Links spread their traffic over several TCP connections, between nodes that support it.
-    StripedLinks = 6,
     /// A restore creates many topics in one commit.
     BatchedRestores = 6,
     /// A data directory records the files that it must contain, and their lengths.

@@ -5,10 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1::{GroupRecord, NodeRecord};
-use weft_proto::v1::{Error, ErrorCode, GroupSettings};
+use weft_proto::v1::GroupSettings;
 
 use super::State;
 use crate::group_config::Config;
@@ -42,28 +40,8 @@ fn runs_release_1(node: &NodeRecord) -> bool {
 
 impl State {
     /// Whether the registry lists a node that last started as release 1.
-    pub fn has_release_1_node(&self) -> bool {
+    pub(super) fn has_release_1_node(&self) -> bool {
         self.level < 2 && self.nodes().any(runs_release_1)
-    }
-
-    /// Rejects a feature that release 1 lacks, if a node still runs it.
-    ///
-    /// # Errors
-    /// `FEATURE_LEVEL`, with the name of such a node.
-    pub fn require_release_2(&self, feature: &str) -> Result<(), Error> {
-        self.require_release_2_of(feature, |_| true)
-    }
-
-    fn require_release_2_of(&self, feature: &str, counts: impl Fn(NodeId) -> bool) -> Result<(), Error> {
-        if self.level >= 2 {
-            return Ok(());
-        }
-        let Some(node) = self.nodes().find(|node| runs_release_1(node) && counts(NodeId(node.id))) else {
-            return Ok(());
-        };
-        let message =
-            format!("node {:?} runs release 1, which does not support {feature}; upgrade it first", node.name);
-        Err(error(ErrorCode::FeatureLevel, message))
     }
 
     /// Assigns voters as release 1 does: up to three, or up to the next odd number, and only if there are enough nodes.
