@@ -255,7 +255,7 @@ impl Sender {
             }
             // This request is not on the stream, so its error says nothing about the batches in flight there.
             let opened = open_identity(&self.client, "").await;
-            let (identity, _) =
+            let identity =
                 opened.inspect_err(|error| self.session.lock().lost(&Error::Lost(error.to_string().into())))?;
             let mut finished = Vec::new();
             self.session.lock().renumber(index, identity, &mut finished);

@@ -95,7 +95,7 @@ async fn finds_all_data(shared: WorkloadContext) -> turmoil::Result {
 
     // n3 has the shortest logs.
     for shard in client.cluster().shards().await? {
-        eventually("n3 leads", async || client.cluster().transfer(shard.id, "n3").await.ok()).await;
+        eventually("n3 leads", async || client.cluster().transfer(shard.shard, "n3").await.ok()).await;
     }
     let mut customers: Vec<_> = read_all(&client, "orders").await.into_iter().map(|(_, _, event)| event.key).collect();
     customers.sort();

@@ -103,7 +103,7 @@ impl PolledConsumer {
                 ack_deadline,
                 fetched: BTreeMap::new(),
                 acks: 0,
-                claims_tokens,
+                claims_tokens: is_shared,
             })
         })
     }
