@@ -58,7 +58,15 @@ impl FileFaults {
         let mut rng = StdRng::seed_from_u64(plan.seed ^ 0xF11E);
         let victim = rng.random_range(0..3);
         let now = cluster.sim.elapsed();
-        FileFaults { nodes: cluster.controls.clone(), history: history.clone(), rng, victim, was_victim_down: false, now, next: now }
+        FileFaults {
+            nodes: cluster.controls.clone(),
+            history: history.clone(),
+            rng,
+            victim,
+            was_victim_down: false,
+            now,
+            next: now,
+        }
     }
 
     /// Strikes all nodes, if that is due.

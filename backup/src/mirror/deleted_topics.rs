@@ -46,9 +46,6 @@ pub(super) async fn prune(standby: &Standby, present: &[Topic], deleted: &BTreeS
 
 /// Gives the mirror's topics the names that they had at a checkpoint's cut, and sets those aside that the source had deleted.
 pub(super) async fn restore_names(standby: &Standby, checkpoint: &Checkpoint) -> Result<(), Error> {
-    if !standby.supports_partial_cuts() {
-        return Ok(());
-    }
     for topic in standby.topics().await? {
         match checkpoint.topics.get(&topic.id) {
             Some(at_cut) if at_cut.saved.name != topic.name => standby.rename(topic.id, &at_cut.saved.name).await?,

@@ -466,7 +466,8 @@ fn variants() {
         retry: any::<Retry>(),
         owner: any::<u64>(),
     };
-    let _: [fn(Arc<str>) -> Error; 4] = [Error::Unreachable, Error::Lost, Error::Deadline, Error::Invalid];
+    let _: [fn(Arc<str>) -> Error; 3] = [Error::Lost, Error::Deadline, Error::Invalid];
+    let _ = Error::Unreachable(any::<&str>().into());
     let _ = [FenceError::Stale { slot: any::<u32>(), epoch: any::<u64>() }, FenceError::Invalid];
     let _ = [StartAt::Offset(any::<u64>()), StartAt::Last(any::<u64>()), StartAt::Time(any::<i64>())];
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
-use weft_e2e::cluster::{Cluster, binary};
+use weft_e2e::cluster::Cluster;
 use weft_proto::demo;
 use weft_proto::v1::ConfigureTopicRequest;
 use weft_sdk::Retention;
@@ -76,7 +76,7 @@ pub(super) async fn check(keep: bool, report: &mut Report) -> Result<()> {
 
     let mut expected = None;
     let back_up = async |cluster: &mut Cluster, _: &mut Report| {
-        let site = Site::of(cluster, &binary()?).await?;
+        let site = Site::of(cluster).await?;
         configure(&site, &instance).await?;
         violate_rules(&site).await?;
         site.json(&["backup", "create", "--to", location])?;
@@ -87,7 +87,7 @@ pub(super) async fn check(keep: bool, report: &mut Report) -> Result<()> {
     let Some(expected) = expected else { return Ok(()) };
 
     let restore = async |cluster: &mut Cluster, _: &mut Report| {
-        let site = Site::of(cluster, &binary()?).await?;
+        let site = Site::of(cluster).await?;
         site.json(&["backup", "restore", "--from", location])?;
         let found = site.export(&[])?;
         let lost: Vec<&str> = expected.split("\n\n").filter(|entry| !found.contains(entry)).collect();
