@@ -99,9 +99,7 @@ mod tests {
                 log_time_ms: 1,
                 ..weft_batch::Header::read(&packed).unwrap()
             };
-            let mut stored = packed.to_vec();
-            stored[..weft_batch::HEADER_BYTES].copy_from_slice(&header.encode());
-            holds.add(&Batch::parse(stored.into()).unwrap());
+            holds.add(&Batch::parse(header.replace_in(packed)).unwrap());
         }
         holds
     }

@@ -312,7 +312,7 @@ fn routes_and_callers_are_summed_over_nodes_and_keep_their_encoding() {
         response
     };
     let query = StatsQuery { namespace: "default".into(), service: SERVICE.into(), ..StatsQuery::default() };
-    let report = report(&registry(Vec::new(), 4), &query, "", merge(vec![node("Get"), node("Put"), node("Get")]));
+    let report = report(&registry(Vec::new()), &query, "", merge(vec![node("Get"), node("Put"), node("Get")]));
     let calls = |named: &[weft_proto::v1::NamedTraffic]| -> Vec<String> {
         named.iter().map(|it| format!("{} {}", it.name, it.stats.unwrap_or_default().calls)).collect()
     };

@@ -30,9 +30,9 @@ pub(super) struct ClusterWatch {
 }
 
 enum Change {
-    Service(Event<Service>),
-    Slice(Event<EndpointSlice>),
-    Pod(Event<PodFacts>),
+    Service(Box<Event<Service>>),
+    Slice(Box<Event<EndpointSlice>>),
+    Pod(Box<Event<PodFacts>>),
 }
 
 /// The objects of one namespace, or of all.
@@ -122,13 +122,22 @@ impl ClusterWatch {
         let mut scopes = Vec::new();
         let mut changes = SelectAll::new();
         for (index, namespace) in config.scopes().into_iter().enumerate() {
-            changes.push(objects::watch_services(namespace).map(move |event| (index, Change::Service(event))).boxed());
-            changes.push(objects::watch_slices(namespace).map(move |event| (index, Change::Slice(event))).boxed());
+            changes.push(
+                objects::watch_services(namespace).map(move |event| (index, Change::Service(Box::new(event)))).boxed(),
+            );
+            changes.push(
+                objects::watch_slices(namespace).map(move |event| (index, Change::Slice(Box::new(event)))).boxed(),
+            );
             if serves_agents {
-                changes.push(objects::watch_pods(namespace).map(move |event| (index, Change::Pod(event))).boxed());
+                changes.push(
+                    objects::watch_pods(namespace).map(move |event| (index, Change::Pod(Box::new(event)))).boxed(),
+                );
             } else if config.pod_labels {
-                changes
-                    .push(objects::watch_pod_labels(namespace).map(move |event| (index, Change::Pod(event))).boxed());
+                changes.push(
+                    objects::watch_pod_labels(namespace)
+                        .map(move |event| (index, Change::Pod(Box::new(event))))
+                        .boxed(),
+                );
             }
             scopes.push(Scope {
                 namespace: namespace.map(str::to_owned),
@@ -146,9 +155,9 @@ impl ClusterWatch {
         let Scope { namespace, services, slices, pods } = &mut self.scopes[index];
         let namespace = namespace.as_deref();
         match change {
-            Change::Service(event) => services.apply(event, namespace, &self.errors),
-            Change::Slice(event) => slices.apply(event, namespace, &self.errors),
-            Change::Pod(event) => pods.get_or_insert_default().apply(event, namespace, &self.errors),
+            Change::Service(event) => services.apply(*event, namespace, &self.errors),
+            Change::Slice(event) => slices.apply(*event, namespace, &self.errors),
+            Change::Pod(event) => pods.get_or_insert_default().apply(*event, namespace, &self.errors),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use weft_cluster_registry::registry::names::THRIFT;
 use weft_host::Io;
-use weft_net::endpoint::thrift::{self};
+use weft_net::endpoint::thrift;
 use weft_proto::internal::v1::InstanceRecord;
 
 /// Calls a method without arguments. Passes without a call if the instance's format has not been detected yet.

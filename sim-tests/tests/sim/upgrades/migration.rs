@@ -105,11 +105,11 @@ async fn finds_all_data(shared: WorkloadContext) -> turmoil::Result {
     assert_eq!(data_of(&client, "recreated").await[0], "second");
 
     client.publish("jobs", vec![weft_sdk::event("", "j4")], Ack::Committed).await?;
-    let mut consumer = client.subscriber("jobs").group("workers").await?;
+    let mut consumer = client.consumer(["jobs"], "workers").open().await?;
     for unacked in ["j3", "j4"] {
         let delivery = consumer.next().await?;
         assert_eq!(delivery.event.data, unacked);
-        delivery.ack_confirmed().await?;
+        delivery.handle.ack_confirmed().await?;
     }
     Ok(())
 }

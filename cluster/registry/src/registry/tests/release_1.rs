@@ -1,6 +1,6 @@
 //! State and log entries of release 1 have the effect that they had there.
 
-use weft_proto::internal::v1::{ConfigureGroup, GroupRecord};
+use weft_proto::internal::v1::GroupRecord;
 
 use super::*;
 

@@ -39,7 +39,7 @@ fn callers_are_bounded_and_an_open_connection_stays_listed() {
 #[test]
 fn an_anonymous_caller_is_named_after_the_instance_at_its_address() {
     let mut table = CallerTable::default();
-    table.set_hosts(Arc::new(HostNames::new(&registry(Vec::new(), 5))));
+    table.set_hosts(Arc::new(HostNames::new(&registry(Vec::new()))));
     for address in ["10.0.0.1:5000", "[::ffff:10.0.0.2]:5000", "10.0.0.9:5000"] {
         table.begin(&Caller::anonymous().at(address.parse().unwrap()), None);
     }
@@ -68,7 +68,7 @@ fn an_edge_is_encrypted_only_if_all_its_latest_connections_are() {
         ([plain(0), plain(0)], 0, Encryption::Plaintext),
         ([tls(0), queued], 3, Encryption::Unspecified),
     ] {
-        let mut state = registry(Vec::new(), 5).to_proto();
+        let mut state = registry(Vec::new()).to_proto();
         state.instances.iter_mut().take(tls_instances).for_each(|instance| instance.tls = true);
         let query = StatsQuery { window_ms: 10_000, details: true, ..StatsQuery::default() };
         let report = report(&State::from_proto(state).unwrap(), &query, "", merge(nodes.map(node).into()));

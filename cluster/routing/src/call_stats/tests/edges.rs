@@ -32,7 +32,7 @@ fn a_denial_fails_its_caller_and_is_a_warning() {
     let mut response = response(counts(5, 0), Vec::new());
     response.services[0].callers = callers.counts(clock.span(0, 60_000), true);
 
-    let report = report(&registry(Vec::new(), 6), &query(), "", merge(vec![response.clone(), response]));
+    let report = report(&registry(Vec::new()), &query(), "", merge(vec![response.clone(), response]));
     let stats = report.services[0].callers[0].stats.unwrap();
     assert_eq!((stats.failures, stats.denials, stats.success_rate), (2, 2, Some(0.0)));
     let findings = check_edges(&report);
@@ -48,7 +48,7 @@ fn bypasses_are_merged_and_named_and_only_recent_ones_to_served_ports_are_warnin
     table.record(0, bypass("cart", "192.0.2.1", ""));
     let report_at = |times_ms: [u64; 2]| {
         let responses = times_ms.map(|ms| TrafficResponse { bypasses: table.list(ms, &query()), ..Default::default() });
-        report(&registry(Vec::new(), 6), &query(), "", merge(responses.into()))
+        report(&registry(Vec::new()), &query(), "", merge(responses.into()))
     };
 
     let recent = report_at([400_000, 7]);

@@ -7,9 +7,10 @@ use std::path::Path;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use weft_mesh::testing::{MemoryNet, address};
+use weft_net::endpoint::Dialer;
 use weft_net::endpoint::thrift::Registration;
-use weft_proto::v1::HealthCheck;
 use weft_proto::v1::health_check::Kind;
+use weft_proto::v1::{HealthCheck, ThriftInstance, ThriftProtocol, ThriftTransport};
 use weft_thrift_wire::{
     Error, Exception, ExceptionType, Limits, Message, MessageDecoder, MessageHeader, MessageType, Protocol, Transport,
 };
@@ -65,7 +66,7 @@ fn record(port: u16, method: &str) -> InstanceRecord {
 }
 
 #[tokio::test(start_paused = true)]
-async fn below_level_3_the_format_is_detected_at_registration() {
+async fn a_check_calls_its_method_in_the_registered_format() {
     let net = MemoryNet::new();
     let dialer = Dialer::new(net.clone(), Path::new("")).expect("no file is named");
     let cases = [
@@ -74,23 +75,24 @@ async fn below_level_3_the_format_is_detected_at_registration() {
         (Transport::Header, Protocol::Binary, ThriftTransport::Header, ThriftProtocol::Binary),
         (Transport::Http, Protocol::Binary, ThriftTransport::Http, ThriftProtocol::Binary),
     ];
-    for (at, (transport, protocol, wanted_transport, wanted_protocol)) in cases.into_iter().enumerate() {
+    for (at, (transport, protocol, registered_transport, registered_protocol)) in cases.into_iter().enumerate() {
         for multiplexed in [false, true] {
             let port = 10 + 2 * at as u16 + u16::from(multiplexed);
             serve(&net, port, transport, protocol, multiplexed);
-            let found = format_to_register(&dialer, &record(port, "ping"), 2).await.expect("it responds");
-            assert_eq!((found.transport(), found.protocol()), (wanted_transport, wanted_protocol));
-            assert_eq!(found.multiplexed, multiplexed);
+            let format = ThriftInstance {
+                transport: registered_transport.into(),
+                protocol: registered_protocol.into(),
+                multiplexed,
+                ..ThriftInstance::default()
+            };
             for (method, passes) in [("ping", true), ("pong", false)] {
-                let record = InstanceRecord { thrift: Some(found.clone()), ..record(port, method) };
+                let record = InstanceRecord { thrift: Some(format.clone()), ..record(port, method) };
                 let checked =
                     crate::instances::check::check(&dialer, &record, "").await.map_err(CheckError::into_reason);
                 assert_eq!(checked.is_ok(), passes, "{method}: {checked:?}");
             }
         }
     }
-    let error = format_to_register(&dialer, &record(99, "ping"), 2).await.expect_err("nothing listens");
-    assert_eq!(error.code(), ErrorCode::Unreachable);
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,7 +101,6 @@ async fn a_server_receives_no_bytes_until_a_call_has_detected_its_format() {
     let dialer = Dialer::new(net.clone(), Path::new("")).expect("no file is named");
     let mut accepted = net.take(80);
     let record = record(80, "pong");
-    assert_eq!(format_to_register(&dialer, &record, 3).await, Ok(ThriftInstance::default()));
     assert_eq!(crate::instances::check::check(&dialer, &record, "").await.map_err(CheckError::into_reason), Ok(()));
     let mut connection = accepted.try_recv().expect("the check connects");
     assert_eq!(connection.read_to_end(&mut Vec::new()).await.ok(), Some(0));
