@@ -219,12 +219,12 @@ impl LaneClient {
         Some((number, answer))
     }
 
-    /// Waits until the peer's handler has received all requests that were written to `writer`.
-    async fn barrier(&self, writer: &mut FrameWriter) -> Option<()> {
+    /// Waits until the peer's handler has received all requests that were written to `writer`. Returns a number above theirs.
+    async fn barrier(&self, writer: &mut FrameWriter) -> Option<u64> {
         let (number, answer) = self.expect_response()?;
         let barrier = Outgoing::new(number, FLAG_BARRIER, FrameParts::new(), None);
         WriteBuffer::default().write_all(&[barrier], writer).await.ok()?;
-        answer.await.ok().map(drop)
+        answer.await.ok().map(|_| number)
     }
 
     /// Sends a cancellation for a call.
@@ -332,7 +332,7 @@ async fn send_requests(
     };
     let (send, receive) = link.open_stream(KIND_REQUESTS, stripe).await?;
     read_from(FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES));
-    // The QUIC stream stays open after the move, for the responses to its requests.
+    // The QUIC stream stays open after the move, for the responses to its requests and their cancellations.
     let mut quic = FrameWriter::Quic(send);
     let (connected, connection) = oneshot::channel();
     if tcp::is_allowed(inner, link, lane) {
@@ -346,10 +346,28 @@ async fn send_requests(
             Err(_) => pending().await,
         }
     };
-    let (mut tcp, reader) = write_frames(&mut quic, &mut queued, connection).await.ok()?;
-    client.barrier(&mut quic).await?;
+    let (mut tcp, reader) = write_frames(&mut quic, &mut queued, None, connection).await.ok()?;
+    let numbers_end = client.barrier(&mut quic).await?;
     read_from(reader);
-    write_frames(&mut tcp, &mut queued, pending()).await.ok()
+    write_frames(&mut tcp, &mut queued, Some(FormerStream { writer: quic, numbers_end }), pending()).await.ok()
+}
+
+/// The stream from which a lane has moved. The peer cancels a call only on the stream that carried it.
+pub(super) struct FormerStream {
+    writer: FrameWriter,
+    /// A request below this number may have been written to either stream.
+    numbers_end: u64,
+}
+
+impl FormerStream {
+    async fn repeat_cancellations(&mut self, batch: &[Outgoing]) -> Result<(), WriteFailed> {
+        let earlier = batch.iter().filter(|out| out.flags & FLAG_CANCEL != 0 && out.number < self.numbers_end);
+        let frames = Vec::from_iter(earlier.map(|out| Outgoing::new(out.number, FLAG_CANCEL, FrameParts::new(), None)));
+        if frames.is_empty() {
+            return Ok(());
+        }
+        WriteBuffer::default().write_all(&frames, &mut self.writer).await
+    }
 }
 
 async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, mut reader: FrameReader, lane: Lane) {
@@ -400,6 +418,7 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, mut reader: Fr
 pub(super) async fn write_frames<T>(
     writer: &mut FrameWriter,
     queue: &mut mpsc::Receiver<Outgoing>,
+    mut former: Option<FormerStream>,
     interrupt: impl Future<Output = T>,
 ) -> Result<T, WriteFailed> {
     let mut interrupt = pin!(interrupt);
@@ -416,6 +435,9 @@ pub(super) async fn write_frames<T>(
             && let Ok(more) = queue.try_recv()
         {
             batch.push(more);
+        }
+        if let Some(former) = &mut former {
+            former.repeat_cancellations(&batch).await?;
         }
         buffer.write_all(&batch, writer).await?;
         // Dropping the frames releases their permits, which must not happen before the write.
@@ -466,7 +488,7 @@ pub(super) async fn serve(
     }
     let Some(handler) = inner.handler().await else { return };
     let (answers, mut queue) = mpsc::channel(ANSWERING_MAX);
-    let writing = async move { drop(write_frames(&mut writer, &mut queue, pending::<()>()).await) };
+    let writing = async move { drop(write_frames(&mut writer, &mut queue, None, pending::<()>()).await) };
     inner.tasks.spawn_on(stripe.server_workers(), "link answering", Stage::LinkOut.of(writing));
     let from = link.peer.id;
     let piece_bytes = inner.piece_bytes(lane);

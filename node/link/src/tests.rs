@@ -494,12 +494,12 @@ async fn requests_arrive_in_the_order_of_their_polls() {
 #[tokio::test]
 async fn large_frames_pass_and_larger_ones_are_refused_here() {
     let (a, b) = pair().await;
-    let bytes_max = Lane::Raft.frame_bytes_max();
+    let bytes_max = Lane::Publish.frame_bytes_max();
     let body = Bytes::from(vec![9; bytes_max]);
-    let answer = a.links.request(b.id(), Lane::Raft, vec![body.clone()], TIMEOUT).await;
+    let answer = a.links.request(b.id(), Lane::Publish, vec![body.clone()], TIMEOUT).await;
     assert!(answer == Ok(body.clone()));
     let over = vec![body, Bytes::from_static(b"x")];
-    let answer = a.links.request(b.id(), Lane::Raft, over, TIMEOUT).await;
+    let answer = a.links.request(b.id(), Lane::Publish, over, TIMEOUT).await;
     assert_eq!(answer, Err(LinkError::TooLarge { bytes: bytes_max + 1, bytes_max }));
 }
 
@@ -532,7 +532,9 @@ async fn streams_end_cleanly_or_report_loss() {
     let mut stream = a.links.open(b.id(), Lane::Deliver).await.expect("a stream");
     stream.send.send(vec![Bytes::from_static(b"drop")]).await.expect("sent");
     assert_eq!(stream.receive.next().await, Err(LinkError::Lost(b.id())));
-    let over = vec![vec![0; Lane::Deliver.frame_bytes_max() + 1].into()];
+
+    let mut stream = a.links.open(b.id(), Lane::Call).await.expect("a stream");
+    let over = vec![vec![0; Lane::Call.frame_bytes_max() + 1].into()];
     assert!(matches!(stream.send.send(over).await, Err(LinkError::TooLarge { .. })));
 }
 

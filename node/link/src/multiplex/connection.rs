@@ -294,7 +294,7 @@ impl Driver {
         };
         let result = tokio::select! {
             result = read => result,
-            _ = write_frames(&mut writer, &mut self.queued, pending::<()>()) => Ok(()),
+            _ = write_frames(&mut writer, &mut self.queued, None, pending::<()>()) => Ok(()),
         };
         self.connection.close();
         result

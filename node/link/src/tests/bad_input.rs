@@ -13,12 +13,12 @@ async fn hostile_bytes_close_a_stream_and_nothing_else() {
     let hostile = RawPeer::connect(&ca, "n3", me(3, "n3", 1), a.at()).await;
     assert!(hostile.accepted().await);
     let attacks: [&[u8]; 6] = [
-        &[KIND_STREAM, 4, 0xff, 0xff, 0xff, 0xff],
-        &[KIND_REQUESTS, 3, 0, 0, 0, 3, 1, 2, 3],
-        &[KIND_REQUESTS, 1, 0xff, 0, 0, 0],
+        &[KIND_STREAM, 4, 0, 0xff, 0xff, 0xff, 0xff],
+        &[KIND_REQUESTS, 3, 0, 0, 0, 0, 3, 1, 2, 3],
+        &[KIND_REQUESTS, 1, 0, 0xff, 0, 0, 0],
         &[KIND_STREAM, 200, 0, 0, 0, 0],
-        &[9, 1],
-        &[KIND_REQUESTS, 1, 0, 0, 0, 50, 1],
+        &[9, 1, 0],
+        &[KIND_REQUESTS, 1, 0, 0, 0, 0, 50, 1],
     ];
     for attack in attacks {
         let (mut send, _receive) = hostile.connection.open_bi().await.expect("a stream");
