@@ -111,6 +111,11 @@ async fn answer(replicas: &ReplicaManager, from: NodeId, request: Request) -> Re
             replicas.leaving(from);
             done
         }
+        Request::DiskSpace(_) => Response::DiskSpace(wire::DiskSpaceAnswer { free_bytes: replicas.free_bytes() }),
+        Request::Health(notice) => {
+            replicas.health_reported(from, notice);
+            done
+        }
         _ => panic!("unexpected control request"),
     })
 }

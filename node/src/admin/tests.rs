@@ -159,6 +159,7 @@ fn bootstrapped() -> RegistryState {
     };
     RegistryState {
         cluster_id: 9,
+        level: weft_cluster_base::SERVING_LEVEL_MIN,
         shards_total: 2,
         replication: 2,
         nodes: vec![node(1, "n1"), node(2, "n2")],

@@ -330,7 +330,7 @@ fn a_lost_node_keeps_its_replica_until_another_node_can_take_it() {
         plan.map(|plan| plan.shards[0].nodes.clone())
     };
     assert_eq!(planned(3, &[], &[3]), None);
-    assert_eq!(planned(3, &[], &[1]), None, "the preferred leader");
+    assert_eq!(planned(3, &[], &[1]), Some(vec![1, 2, 3]), "only the preferred leader changes");
     assert_eq!(planned(4, &[], &[3]), Some(vec![1, 2, 4]));
     assert_eq!(planned(4, &[(11, 1), (12, 2), (24, 4)], &[3, 4]), Some(vec![1, 2, 3]), "the replacement is lost too");
 }

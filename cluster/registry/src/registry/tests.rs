@@ -181,7 +181,7 @@ fn bootstrap_runs_once_and_before_other_commands() {
     wrong(|it| it.shards = 8_192, "1 to 4096");
     wrong(|it| it.replication = 0, "replication is 0");
     wrong(|it| it.cluster_id = 0, "must not be 0");
-    wrong(|it| it.level = 7, "supports up to 6");
+    wrong(|it| it.level = 8, "supports up to 7");
     wrong(|it| it.nodes[1].name = "n1".into(), "same ID or name");
     wrong(|it| it.nodes[1].registry_replica_id = 7, "1..=k");
     wrong(|it| it.nodes.clear(), "1..=k");

@@ -161,8 +161,6 @@ fn full_groups_and_shards_accept_only_commits_that_replace_offsets() {
         ("one", large(0..600), false),
         ("one", large(0..500), true),
         ("one", large(500..510), false),
-        ("two", large(0..500), true),
-        ("three", large(0..100), false),
         ("one", large(0..500), true),
     ];
     let mut shard = Shard::new();
@@ -171,12 +169,35 @@ fn full_groups_and_shards_accept_only_commits_that_replace_offsets() {
         let expected = if fits { Code::None } else { Code::InvalidCommitOffsetSize };
         assert_eq!(shard.call(request).error(), expected, "step {step}");
     }
+
+    // 24 such groups fill the shard.
+    for index in 1..24 {
+        shard.group = index.to_string();
+        assert_eq!(shard.call(large(0..500)).error(), Code::None);
+    }
+    assert_eq!(shard.call(large(0..500)).error(), Code::None);
+    shard.group = "last".to_owned();
+    assert_eq!(shard.call(large(0..500)).error(), Code::InvalidCommitOffsetSize);
+}
+
+#[test]
+fn a_stored_commit_replays_under_the_limits_that_it_names() {
+    let mut shard = Shard::new();
+    let groups_max = limits::ShardLimits::new(false).groups;
+    for index in 0..=groups_max {
+        shard.group = index.to_string();
+        let stamp = shard.stamp();
+        let (_, effects) = shard.decide(vec![(standalone(vec![offset(0, 1)]), stamp)]);
+        let (_, command) = effects.commands.into_iter().next().expect("a commit");
+        let expected = if index < groups_max { Code::None } else { Code::InvalidCommitOffsetSize };
+        assert_eq!(shard.apply(KafkaGroupCommand { has_raised_limits: false, ..command }).ok(), Some(expected));
+    }
 }
 
 #[test]
 fn a_shard_holds_a_limited_number_of_groups() {
     let mut shard = Shard::new();
-    for index in 0..limits::ShardLimits::new(false).groups {
+    for index in 0..limits::ShardLimits::new(true).groups {
         shard.group = index.to_string();
         assert_eq!(shard.call(standalone(vec![offset(0, 1)])).error(), Code::None);
     }

@@ -206,10 +206,10 @@ fn limits_reject_members_assignments_and_groups() {
     assert_eq!(shard.call(asks_for_id("last")).error(), Code::GroupMaxSizeReached);
 
     let large = vec![KafkaProtocol { name: "range".into(), metadata: vec![0; 1 << 20].into() }];
-    let rejected = (0..4).map(|index| {
+    let rejected = (0..16).map(|index| {
         shard.group = format!("large-{index}");
         let id = shard.send(Request::Join(KafkaJoin { protocols: large.clone(), ..first_join("a") }));
         shard.response(id).map(|response| response.error())
     });
-    assert_eq!(rejected.collect::<Vec<_>>(), [None, None, None, Some(Code::GroupMaxSizeReached)]);
+    assert_eq!(rejected.collect::<Vec<_>>(), [&[None; 15][..], &[Some(Code::GroupMaxSizeReached)]].concat());
 }

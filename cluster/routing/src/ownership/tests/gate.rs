@@ -159,6 +159,7 @@ fn only_home_nodes_of_owned_services_need_a_lease() {
     {
         let mut gate = SlotGate::new(NodeId(node), 1);
         gate.observe(testing::origin(), &registry.state, &mut Vec::new());
+        gate.tick(testing::origin() + SETTLE_TIME, &mut Vec::new());
         assert_eq!((gate.needs_lease(), gate.next_deadline()), (expected, None), "node {node}");
     }
 }

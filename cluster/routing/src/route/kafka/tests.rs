@@ -107,8 +107,9 @@ fn a_lagging_replica_is_not_in_sync() {
 
     let mut view = view([Alive; 5], ALL, 3);
     let lagging = vec![LaggingReplica { group: 1, ..LaggingReplica::default() }];
-    let report = NodeHealth { node: 1, generation: 1, lagging, ..NodeHealth::default() };
-    view.health.reports = Arc::new([(NodeId(1), Arc::new(report))].into());
+    let report =
+        |node, lagging| (NodeId(node), Arc::new(NodeHealth { node, generation: 1, lagging, ..NodeHealth::default() }));
+    view.health.reports = Arc::new([report(1, lagging), report(2, Vec::new()), report(3, Vec::new())].into());
     assert_eq!(KafkaBrokers::of(&view).replicas(SHARD).expect("a broker is up").in_sync, [2, 3]);
 }
 

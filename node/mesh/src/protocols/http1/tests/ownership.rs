@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::State;
+use weft_cluster_routing::ownership::SETTLE_TIME;
 use weft_proto::internal::v1::{
     CallFrame, CallHead, CallOpen, InstanceRecord, LogId, SlotRecord, SlotRoute, SlotTable, call_frame, call_open,
 };
@@ -81,7 +82,11 @@ fn assign<P: Protocol>(node: &MeshTestNode<P>, epoch: u64) {
     state.slot_tables = vec![SlotTable { namespace: "default".into(), service: "echo".into(), serial: true, slots }];
     let state = Arc::new(State::from_proto(state).expect("a valid state"));
     let hour = Duration::from_secs(3_600);
-    node.calls.held_slots().update(|gate, now, effects| gate.renew(now, now + hour, &state, effects));
+    node.calls.held_slots().update(|gate, now, effects| {
+        // No timer runs here, so the slot must have settled already.
+        gate.renew(now - SETTLE_TIME, now + hour, &state, effects);
+        gate.tick(now, effects);
+    });
     node.view.send_modify(|view| Arc::make_mut(view).registry = state);
 }
 
@@ -235,8 +240,8 @@ async fn broken_call_holds_back_its_key_until_the_next_epoch() {
     assert_eq!(error_code(broken).await, ErrorCode::OutcomeUnknown);
 
     let next = call(&home, Some(7), "second");
-    until(|| home.calls.held_slots().metrics().redirects.get() > 0).await;
-    assert_eq!(home.calls.held_slots().update(|gate, _, _| gate.releasable().len()), 1);
+    until(|| home.calls.held_slots().metrics().queued.get() == 1).await;
+    assert_eq!(home.calls.held_slots().update(|gate, _, _| gate.releasable()[0].renewed.len()), 1);
     assign(&home, 6);
     let running = requests.recv().await.expect("the second call arrives");
     assert_eq!(running.headers["weft-epoch"], "6");
