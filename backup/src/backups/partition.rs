@@ -137,7 +137,7 @@ impl PartitionBackup {
             let next = match observer.next_batch().await {
                 Ok(next) => next,
                 Err(error) => {
-                    let Some(lost) = lost_range(&error, "offsets ").filter(|it| it.end > at || last.is_some()) else {
+                    let Some(lost) = lost_range(&error).filter(|it| it.end > at || last.is_some()) else {
                         return Err(error.into());
                     };
                     // The reused objects may have the only copy of these events, so they stay without that check.

@@ -90,9 +90,7 @@ impl DelayedExport {
         // Without a cut, only the first page has the redeliveries.
         let is_required = needs_redeliveries && self.next_ticket == Some(0);
         let tickets = match self.next_page().await {
-            Err(Error::Cluster(error)) if !is_required => {
-                lost_range(&error, "tickets ").ok_or(Error::Cluster(error))?
-            }
+            Err(Error::Cluster(error)) if !is_required => lost_range(&error).ok_or(Error::Cluster(error))?,
             page => return page,
         };
         let needed_below = match self.at_cut {

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_proto::v1::{OffsetGap, PartitionExport, Retry, TopicDescription};
-use weft_sdk::{Client, ErrorCode, PartitionDescription, StartAt, SubscriberBuilder};
+use weft_proto::v1::{OffsetGap, PartitionExport, TopicDescription};
+use weft_sdk::{Client, PartitionDescription, StartAt, SubscriberBuilder};
 
 use crate::callbacks::WaitNotice;
 use crate::error::Error;
@@ -102,13 +102,8 @@ pub(crate) async fn describe_fully(client: &Client, topic: &str) -> Result<Topic
     }
 }
 
-/// Returns the offsets or tickets that a read has found to be lost. Nodes name them only in the error's message, after `label`.
-pub(crate) fn lost_range(error: &weft_sdk::Error, label: &str) -> Option<OffsetGap> {
-    if error.code() != ErrorCode::Corrupt || error.retry() != Retry::Never {
-        return None;
-    }
-    let message = error.to_string();
-    let (first, rest) = message.split_once(label)?.1.split_once(" to ")?;
-    let last: u64 = rest.split_once(' ')?.0.parse().ok()?;
-    Some(OffsetGap { start: first.parse().ok()?, end: last.checked_add(1)? })
+/// Returns the offsets or tickets that a read has found to be lost.
+pub(crate) fn lost_range(error: &weft_sdk::Error) -> Option<OffsetGap> {
+    let lost = error.lost_events()?;
+    Some(OffsetGap { start: lost.first, end: lost.last.checked_add(1)? })
 }

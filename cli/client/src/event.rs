@@ -32,14 +32,11 @@ async fn list(client: &Client, topic: &str, output: &mut Output) -> Result<(), F
         let page = match client.schedules().delayed(topic, &page_token).await {
             Ok(page) => page,
             Err(error) => {
-                let message = error.to_string();
-                let Some((loss, next)) = message.split_once(". The list continues at page token ") else {
-                    return Err(error.into());
-                };
+                let Some(lost) = error.lost_events() else { return Err(error.into()) };
                 output.flush()?;
-                report_error(loss);
+                report_error(&error.to_string());
                 losses += 1;
-                page_token = next.chars().take_while(|it| it.is_ascii_digit() || *it == '/').collect();
+                page_token.clone_from(&lost.next_page_token);
                 continue;
             }
         };

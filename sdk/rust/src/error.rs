@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tonic_types::StatusExt;
-use weft_batch::codes::{code_of, reason, retry_name, retry_of, row_of};
-use weft_proto::v1;
+use weft_batch::codes::{code_of, lost_of, reason, retry_name, retry_of, row_of};
+use weft_proto::v1::{self, LostEvents};
 
 use crate::transport::transport_message;
 pub(crate) use crate::transport::{chain, is_refused_stream, root_cause};
@@ -42,6 +42,8 @@ pub enum Error {
         retry: Retry,
         /// With `NotOwner`, the owner's node ID if it is known; otherwise 0.
         owner: u64,
+        /// With `Corrupt`, the requested events of which no replica has an intact copy.
+        lost: Option<Box<LostEvents>>,
     },
     /// No node could be reached before the timeout. The request was not sent.
     #[error("no node can be reached: {0}")]
@@ -140,6 +142,14 @@ impl Error {
         retry_name(self.retry())
     }
 
+    /// Returns the requested events that are lost, if that is why the request failed.
+    pub fn lost_events(&self) -> Option<&LostEvents> {
+        match self {
+            Error::Refused { lost, .. } => lost.as_deref(),
+            _ => None,
+        }
+    }
+
     /// Returns the message without the introduction of a lost connection.
     pub(crate) fn cause(&self) -> String {
         match self {
@@ -168,7 +178,7 @@ impl Error {
 
     /// Creates an error with the code's default retry rule.
     pub(crate) fn refused(code: ErrorCode, message: impl Into<Arc<str>>) -> Error {
-        Error::Refused { code, message: message.into(), retry: row_of(code).retry, owner: 0 }
+        Error::Refused { code, message: message.into(), retry: row_of(code).retry, owner: 0, lost: None }
     }
 }
 
@@ -179,7 +189,7 @@ impl From<v1::Error> for Error {
             Retry::Unspecified => row_of(code).retry,
             retry => retry,
         };
-        Error::Refused { code, message: error.message.into(), retry, owner: error.owner }
+        Error::Refused { code, message: error.message.into(), retry, owner: error.owner, lost: error.lost }
     }
 }
 
@@ -192,7 +202,8 @@ impl From<tonic::Status> for Error {
             let stated = info.metadata.get("retry").and_then(|name| retry_of(name));
             let owner = info.metadata.get("owner").and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(0);
             let retry = stated.unwrap_or(row_of(code).retry);
-            return Error::Refused { code, message: status.message().into(), retry, owner };
+            let lost = lost_of(&info.metadata).map(Box::new);
+            return Error::Refused { code, message: status.message().into(), retry, owner, lost };
         }
         if was_not_processed(&status) {
             return Error::Unreachable(transport_message(&status).into());

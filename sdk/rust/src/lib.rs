@@ -142,7 +142,9 @@ pub use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, FaultInjection, HeaderRoute, KeyOwnership,
     Mirror, OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
-pub use weft_proto::v1::{CreateTopicRequest, DelayedEvent, Output, Partitioner, RawHeader, TruncatedPartition};
+pub use weft_proto::v1::{
+    CreateTopicRequest, DelayedEvent, LostEvents, Output, Partitioner, RawHeader, TruncatedPartition,
+};
 pub use weft_proto::v1::{FailingEvent, ListPendingEventsRequest, ListPendingEventsResponse, PendingEvent};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
 

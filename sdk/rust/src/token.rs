@@ -145,7 +145,7 @@ impl Channel {
             Error::Refused { code: code @ ErrorCode::Unauthenticated, message, owner, .. }
                 if self.is_token_replaced() =>
             {
-                Error::Refused { code, message, retry: Retry::IfIdempotent, owner }
+                Error::Refused { code, message, retry: Retry::IfIdempotent, owner, lost: None }
             }
             error => error,
         }

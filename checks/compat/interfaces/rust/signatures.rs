@@ -465,6 +465,7 @@ fn variants() {
         message: any::<Arc<str>>(),
         retry: any::<Retry>(),
         owner: any::<u64>(),
+        lost: None,
     };
     let _: [fn(Arc<str>) -> Error; 3] = [Error::Lost, Error::Deadline, Error::Invalid];
     let _ = Error::Unreachable(any::<&str>().into());

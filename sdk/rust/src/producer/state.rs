@@ -348,9 +348,13 @@ impl ProducerState {
                 let error = match why {
                     _ if unknown => Error::unknown(message),
                     // Keep the node's error code, so that a full disk is not reported as a lost connection.
-                    Some(Error::Refused { code, retry, owner, .. }) => {
-                        Error::Refused { code: *code, message: message.into(), retry: *retry, owner: *owner }
-                    }
+                    Some(Error::Refused { code, retry, owner, .. }) => Error::Refused {
+                        code: *code,
+                        message: message.into(),
+                        retry: *retry,
+                        owner: *owner,
+                        lost: None,
+                    },
                     _ => Error::Unreachable(message.into()),
                 };
                 self.fail(index, batch, error, finished);

@@ -204,7 +204,7 @@ fn a_backup_records_its_losses_and_has_all_other_events() {
                 }
                 Err(error) => {
                     assert_eq!(error.code(), ErrorCode::Corrupt);
-                    token = error.to_string().rsplit_once("page token ").expect("the list continues").1.to_owned();
+                    token.clone_from(&error.lost_events().expect("the list continues").next_page_token);
                     listed.push(format!("lost before {token}"));
                 }
             }

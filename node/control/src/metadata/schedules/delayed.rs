@@ -116,12 +116,11 @@ impl ScheduleAdmin {
     }
 }
 
-/// Adds the token of the page that follows lost events to their error. Shard leaders name the tickets only in the message.
+/// Adds the token of the page that follows lost events to their error. The CLI of 0.6 reads it from the message.
 fn with_page_token(mut error: v1::Error, partition: u32) -> v1::Error {
-    let last = error.message.split_once(" to ").and_then(|(_, rest)| rest.split_once(' ')?.0.parse::<u64>().ok());
-    if let Some(last) = last {
-        error.message =
-            format!("{}. The list continues at page token {partition}/{}", error.message, last.saturating_add(1));
+    if let Some(lost) = &mut error.lost {
+        lost.next_page_token = format!("{partition}/{}", lost.last.saturating_add(1));
+        error.message = format!("{}. The list continues at page token {}", error.message, lost.next_page_token);
     }
     error
 }
