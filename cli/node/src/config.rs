@@ -24,7 +24,6 @@ pub fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Check(start) => {
             let CheckedConfig { config, shares, certified } = examine_with(&start, is_left_to_flags)?;
-            warn_of_deprecated_keys(&config);
             let expired = config.tls_expired(&Production::new(Arc::new(OsDisk)));
             if !expired.is_empty() {
                 return Err(combine_errors(&expired));
@@ -46,41 +45,14 @@ pub fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
         }
         Command::Show(source) => {
             let config = load(&source, Vec::new())?;
-            warn_of_deprecated_keys(&config);
             let unprintable =
                 |error: &dyn std::error::Error| Failure::failed(format!("cannot print the configuration: {error}"));
             if output.json {
-                return output.line(to_json(&config).map_err(|error| unprintable(&error))?);
+                return output.line(serde_json::to_value(&config).map_err(|error| unprintable(&error))?);
             }
             let text = toml::to_string(&config).map_err(|error| unprintable(&error))?;
             output.document(text.trim_end())
         }
-    }
-}
-
-/// The configuration as JSON. Each renamed key also appears under its old name, for scripts that read it.
-fn to_json(config: &Config) -> serde_json::Result<serde_json::Value> {
-    /// The section and the stem of each key that was renamed from `STEM_patience` to `STEM_timeout`.
-    const RENAMED: [(&str, &str); 8] = [
-        ("admin", "close"),
-        ("admin", "headers"),
-        ("events", "open"),
-        ("events", "publish"),
-        ("forward", "attempt"),
-        ("forward", "publish"),
-        ("node", "stop"),
-        ("shards", "queue"),
-    ];
-    let mut json = serde_json::to_value(config)?;
-    for (section, stem) in RENAMED {
-        json[section][format!("{stem}_patience")] = json[section][format!("{stem}_timeout")].clone();
-    }
-    Ok(json)
-}
-
-fn warn_of_deprecated_keys(config: &Config) {
-    for warning in &config.deprecations {
-        eprintln!("weft: warning: {warning}");
     }
 }
 
@@ -205,7 +177,7 @@ mod tests {
     fn json_keeps_the_old_names_of_renamed_keys() {
         let mut config = Config::default();
         config.node.stop_timeout = std::time::Duration::from_secs(7);
-        let json = to_json(&config).expect("it serializes");
+        let json = serde_json::to_value(&config).expect("it serializes");
         assert_eq!([&json["node"]["stop_patience"], &json["node"]["stop_timeout"]], ["7s", "7s"]);
         let sections = json.as_object().expect("an object").values().filter_map(serde_json::Value::as_object);
         let old_keys = sections.flatten().filter(|(key, value)| key.ends_with("_patience") && value.is_string());

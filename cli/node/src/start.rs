@@ -40,9 +40,6 @@ pub async fn run(start: Start) -> Result<(), Failure> {
         supervisor: supervisor.clone(),
     };
     tokio::spawn(reload.run(hangups));
-    for warning in &config.deprecations {
-        tracing::warn!("{warning}");
-    }
     if let Some(reductions) = shares.describe_reductions(&config) {
         tracing::warn!("{reductions}");
     }

@@ -5,7 +5,6 @@ use std::path::Path;
 use toml::{Table, Value};
 
 use super::check::{self, ConfigError};
-use super::deprecated::DEPRECATED_KEYS;
 use super::{suggest, value};
 
 /// Environment variables that start with `WEFT_` but belong to the CLI, not to the node's configuration.
@@ -23,29 +22,14 @@ pub const OTHER_VARIABLES: [&str; 8] = [
 pub(super) struct Layer {
     /// The file's path, or the name of the variable or flag.
     pub(super) name: String,
-    /// The settings. Deprecated keys are already replaced.
     pub(super) table: Table,
-    /// One warning for each deprecated key.
-    pub(super) warnings: Vec<String>,
 }
 
 impl Layer {
-    fn new(name: String, table: Table) -> Layer {
-        let mut layer = Layer { name, table, warnings: Vec::new() };
-        for deprecated in &DEPRECATED_KEYS {
-            let Some(value) = remove(&mut layer.table, deprecated.key) else { continue };
-            layer.warnings.push(deprecated.warning(&layer.name));
-            if deprecated.is_renamed && !layer.contains(deprecated.successor) {
-                merge(&mut layer.table, &nest(deprecated.successor, value));
-            }
-        }
-        layer
-    }
-
     pub(super) fn from_file(path: &Path, text: &str) -> Result<Layer, ConfigError> {
         let name = path.display().to_string();
         match text.parse::<Table>() {
-            Ok(table) => Ok(Layer::new(name, table)),
+            Ok(table) => Ok(Layer { name, table }),
             Err(error) => {
                 // The error is logged and the line may hold a secret, so only its position is reported.
                 let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
@@ -78,8 +62,7 @@ impl Layer {
 
     /// The layer of one variable or flag, called `name`.
     pub(super) fn from_setting(name: &str, key: &str, text: &str) -> Result<Layer, ConfigError> {
-        let deprecated = DEPRECATED_KEYS.iter().find(|deprecated| deprecated.key == key);
-        let Some(default) = check::default_of(deprecated.map_or(key, |deprecated| deprecated.successor)) else {
+        let Some(default) = check::default_of(key) else {
             return Err(ConfigError {
                 origin: name.to_owned(),
                 key: key.to_owned(),
@@ -88,7 +71,7 @@ impl Layer {
         };
         // The value of a string key is taken literally, so a node can be named `7`.
         let value = if default.starts_with('"') { text.into() } else { value::parse(text) };
-        Ok(Layer::new(name.to_owned(), nest(key, value)))
+        Ok(Layer { name: name.to_owned(), table: nest(key, value) })
     }
 
     /// Whether this layer sets `key`.

@@ -69,9 +69,6 @@ pub fn load_collecting_errors(sources: &Sources) -> Result<Config, Vec<ConfigErr
 fn layers(sources: &Sources) -> (Vec<Layer>, Vec<ConfigError>) {
     let file = sources.file.iter().map(|(path, text)| Layer::from_file(path, text));
     let variables = sources.variables.iter().filter_map(|(name, text)| Layer::from_variable(name, text).transpose());
-    let mut variables: Vec<_> = variables.collect();
-    // The environment has no order, so a deprecated variable is put before its successor, which then overrides it.
-    variables.sort_by_key(|layer| layer.as_ref().map_or(true, |layer| layer.warnings.is_empty()));
     let flags = sources.flags.iter().map(|(flag, key, text)| Layer::from_setting(flag, key, text));
 
     let mut layers = Vec::new();
@@ -105,9 +102,8 @@ fn compose(layers: &[Layer]) -> Result<Config, ConfigError> {
     for layer in layers {
         merge(&mut merged, &layer.table);
     }
-    let mut config = Config::deserialize(Decoder(&merged.into())).map_err(|error| explain(error, layers))?;
+    let config = Config::deserialize(Decoder(&merged.into())).map_err(|error| explain(error, layers))?;
     config.validate()?;
-    config.deprecations = layers.iter().flat_map(|layer| layer.warnings.clone()).collect();
     Ok(config)
 }
 

@@ -4,7 +4,6 @@
 
 mod check;
 mod decode;
-mod deprecated;
 mod descriptors;
 mod layer;
 mod load;
@@ -92,9 +91,6 @@ pub struct Config {
     pub log: LogConfig,
     /// Metrics and tracing.
     pub telemetry: TelemetryConfig,
-    /// One warning for each deprecated key that the sources used. Not a key itself.
-    #[serde(skip)]
-    pub deprecations: Vec<String>,
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 #![allow(clippy::disallowed_methods, reason = "tests read and write files of the repository")]
 
 use super::Config;
-use super::deprecated::DEPRECATED_KEYS;
 
 const TEMPLATE: &str = include_str!("../../../deploy/weft.toml");
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
@@ -37,13 +36,7 @@ fn with_links(comment: &str) -> String {
 }
 
 fn generated_part() -> String {
-    let mut page = String::from("\n| Deprecated key | Replacement |\n|---|---|\n");
-    for deprecated in &DEPRECATED_KEYS {
-        let note = if deprecated.is_renamed { "" } else { "None: the value is ignored. See " };
-        page += &format!("| `{}` | {note}`{}` |\n", deprecated.key, deprecated.successor);
-    }
-
-    page += "\n## Keys\n";
+    let mut page = String::from("\n## Keys\n");
     page += TABLE_HEAD;
     let mut prefix = String::new();
     for (line, comment) in documented_lines() {

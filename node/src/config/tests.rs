@@ -156,58 +156,6 @@ fn a_later_list_replaces_an_earlier_one_and_errors_name_the_source_that_applies(
 }
 
 #[test]
-fn renamed_keys_set_their_successors_with_a_warning() {
-    for old in [
-        "admin.close_patience",
-        "admin.headers_patience",
-        "events.open_patience",
-        "events.publish_patience",
-        "forward.attempt_patience",
-        "forward.publish_patience",
-        "node.stop_patience",
-        "shards.queue_patience",
-    ] {
-        let new = old.replace("patience", "timeout");
-        let variable = format!("WEFT_{}", old.to_uppercase().replace('.', "__"));
-        let flag = Sources { flags: vec![("--set".into(), old.into(), "7s".into())], ..Sources::default() };
-        for (name, sources) in [
-            ("weft.toml", file(&format!("{old} = '7s'"))),
-            (&variable, variables(&[(&variable, "7s")])),
-            ("--set", flag),
-        ] {
-            let config = load(&sources).unwrap();
-            let mut values = BTreeMap::new();
-            check::collect("", &toml::Value::try_from(&config).unwrap(), &mut values);
-            assert_eq!(values[&new], "\"7s\"", "{name}: {old}");
-            assert_eq!(config.deprecations, [format!("{name}: {old} is deprecated; use {new}")]);
-        }
-    }
-}
-
-#[test]
-fn a_successor_overrides_its_deprecated_key_only_within_one_kind_of_source() {
-    let seconds = |sources: Sources| load(&sources).unwrap().node.stop_timeout.as_secs();
-    let old = ("WEFT_NODE__STOP_PATIENCE", "1s");
-    let new = ("WEFT_NODE__STOP_TIMEOUT", "2s");
-    assert_eq!(seconds(file("[node]\nstop_timeout = '2s'\nstop_patience = '1s'")), 2);
-    assert_eq!(seconds(variables(&[new, old])), 2);
-    assert_eq!(seconds(variables(&[old, new])), 2);
-    assert_eq!(seconds(Sources { file: file("node.stop_timeout = '3s'").file, ..variables(&[old]) }), 1);
-}
-
-#[test]
-fn the_removed_connection_window_is_ignored_with_a_warning() {
-    for sources in
-        [file("calls.connection_window = '8.0 MiB'"), variables(&[("WEFT_CALLS__CONNECTION_WINDOW", "8MiB")])]
-    {
-        let config = load(&sources).unwrap();
-        assert_eq!(config.calls.unread_bytes_max, Config::default().calls.unread_bytes_max);
-        let [warning] = config.deprecations.as_slice() else { panic!("{:?}", config.deprecations) };
-        assert!(warning.contains("has no effect") && warning.contains("calls.unread_bytes_max"), "{warning}");
-    }
-}
-
-#[test]
 fn reports_all_errors_at_once() {
     let mut sources = file(
         "[node]\nlisten = \"nowhere\"\npeer_listen = \"127.0.0.1:7400\"\nweight = 0\n[link]\nmut = 1\nmtu = 9000\n[raft]\n\
