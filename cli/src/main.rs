@@ -79,6 +79,10 @@ fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     if is_typed("node_token_file") && !is_typed("node_token") {
         cli.target.token.prefer_file();
     }
+    // The variables describe another cluster than the context: neither the command nor their credentials may reach the wrong one.
+    if is_typed("context") && matches.value_source("server") == Some(ValueSource::EnvVariable) {
+        cli.target.retain(is_typed);
+    }
     // `weft health` would ignore these flags, and report on a different node than the one they name.
     if matches!(cli.command, Command::Health(_)) && (is_typed("server") || is_typed("context")) {
         let message = "`weft health` checks one node through its admin port and does not accept --server or \

@@ -45,6 +45,24 @@ fn token_file_flag_overrides_token_variable() {
 }
 
 #[test]
+fn context_flag_disables_the_variables_of_another_cluster() {
+    let target = |line: &str| {
+        // `PATH` stands in for the variables, because it is always set.
+        let command = Cli::command()
+            .mut_arg("server", |arg| arg.env("PATH").value_parser(clap::value_parser!(String)))
+            .mut_arg("node_token", |arg| arg.env("PATH"))
+            .mut_arg("node_ca", |arg| arg.env("PATH"));
+        let cli = command.try_get_matches_from(line.split_whitespace()).and_then(|matches| parse_matches(&matches));
+        let target = cli.unwrap_or_else(|error| panic!("{line}: {error}")).target;
+        (!target.server.is_empty(), target.token.is_given(), target.tls.ca().is_some())
+    };
+    assert_eq!(target("weft topic list"), (true, true, true));
+    assert_eq!(target("weft --context staging topic list"), (false, false, false));
+    assert_eq!(target("weft topic list --context staging --token-file f"), (false, true, false));
+    assert_eq!(target("weft topic list --context staging --server n1:7400"), (true, true, true));
+}
+
+#[test]
 fn command_options_are_listed_before_global_options() {
     let mut command = Cli::command();
     let seek = command.find_subcommand_mut("group").and_then(|group| group.find_subcommand_mut("seek"));

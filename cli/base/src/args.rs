@@ -100,8 +100,8 @@ Requests to the cluster are retried on other nodes for up to 10 seconds. On fail
      a one-line error to stderr and exits with status 1."
 )]
 pub struct Cli {
-    /// Named context (servers and credentials) to use. Flags and environment variables override its settings. Default:
-    /// the current context, unless --server is set.
+    /// Named context (servers and credentials) to use. Flags override its settings. So do environment variables,
+    /// unless WEFT_SERVER is one of them. Default: the current context, unless --server is set.
     #[arg(long, global = true, value_name = "NAME", env = "WEFT_CONTEXT")]
     pub context: Option<String>,
     #[command(flatten)]

@@ -45,6 +45,16 @@ impl TargetFlags {
         }
     }
 
+    /// Unsets each flag that has an environment variable, unless `keep` is true for its ID.
+    pub fn retain(&mut self, keep: impl Fn(&'static str) -> bool) {
+        self.server.retain(|_| keep("server"));
+        self.token.token.take_if(|_| !keep("node_token"));
+        self.token.file.take_if(|_| !keep("node_token_file"));
+        self.tls.node_ca.take_if(|_| !keep("node_ca"));
+        self.tls.node_cert.take_if(|_| !keep("node_cert"));
+        self.tls.node_key.take_if(|_| !keep("node_key"));
+    }
+
     /// Makes all file paths absolute, so that they work from any directory.
     ///
     /// # Errors
