@@ -19,9 +19,9 @@ const ROUTING: &str = "weft-cluster-routing";
 const LOW_LEVEL: &[(&str, &[&str])] = &[
     ("proto/common", &[]),
     ("proto/batch", &["weft-proto"]),
-    ("proto/formats", &["weft-batch", "weft-proto"]),
+    ("proto/formats", &["weft-batch", COMMON, "weft-proto"]),
     ("proto/kafka-wire", &[]),
-    ("proto/schemas", &["weft-thrift-wire", "weft-transcode"]),
+    ("proto/schemas", &[COMMON, "weft-thrift-wire", "weft-transcode"]),
     ("proto/thrift-idl", &[]),
     ("proto/thrift-wire", &[]),
     ("proto/thrift", &["weft-proto", "weft-thrift-wire"]),

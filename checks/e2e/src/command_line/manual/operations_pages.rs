@@ -93,12 +93,8 @@ pub(super) const PAGES: &[Page] = &[
             ("into a new cluster", "needs a second cluster; covered by `e2e backup`"),
             ("AWS_", S3),
             ("s3://", S3),
+            ("--context", "needs two clusters; the simulator's scenarios restore to a time"),
         ],
-        ..PLAIN
-    },
-    Page {
-        name: "reference/backups",
-        skipped: &[("--context", "needs two clusters; the simulator's scenarios restore to a time")],
         ..PLAIN
     },
     Page {
@@ -108,12 +104,10 @@ pub(super) const PAGES: &[Page] = &[
     },
     Page {
         name: "operations/disaster-recovery",
-        skipped: &[("--context", "needs two clusters; covered by `e2e mirror`")],
-        ..PLAIN
-    },
-    Page {
-        name: "operations/quorum-loss",
-        skipped: &[("weft recover", "needs a cluster that has lost its quorum")],
+        skipped: &[
+            ("--context", "needs two clusters; covered by `e2e mirror`"),
+            ("weft recover", "needs a cluster that has lost its quorum"),
+        ],
         ..PLAIN
     },
     Page {
