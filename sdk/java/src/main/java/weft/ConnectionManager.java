@@ -307,6 +307,7 @@ final class ConnectionManager {
     private final NodeConnection connection;
     private AuthenticatedCall<WatchMembersRequest, WatchMembersResponse> call;
     private Future<?> watchdog;
+    private boolean hasResponded;
 
     /** Ticks are counted, not elapsed time, so that a pause of this process is not a timeout. */
     private int ticksLeft;
@@ -317,9 +318,7 @@ final class ConnectionManager {
 
     void start() {
       ticksLeft = connectTicks();
-      RejectionTracer tracer =
-          new RejectionTracer(status -> loop.execute(() -> onClose(status, new Metadata())));
-      CallOptions options = CallOptions.DEFAULT.withExecutor(loop).withStreamTracerFactory(tracer);
+      CallOptions options = CallOptions.DEFAULT.withExecutor(loop);
       call = connection.newCall(ClusterGrpc.getWatchMembersMethod(), options);
       call.start(this, new Metadata());
       OnRedirect onRedirect =
@@ -346,10 +345,6 @@ final class ConnectionManager {
         return;
       }
       isWarm = true;
-      if (current == null && response.getHeartbeatMs() == 0) {
-        end(Errors.permanent(Code.FEATURE_LEVEL, "the node is too old for this SDK"));
-        return;
-      }
       ticksLeft = SILENT_TICKS_MAX;
       call.request(1);
       if (!response.getHeartbeat() && !settings.seedsOnly()) {
@@ -360,18 +355,31 @@ final class ConnectionManager {
         end(Errors.unreachable("the client is returning to its zone"));
         return;
       }
-      if (current == null) {
-        current = connection;
-        rejection = null;
-        failedRounds = 0;
-        if (lost != null) {
-          EventLoop.LOG.log(
-              Level.INFO, "connected to the Weft node " + connection.endpoint().address());
-        }
-        state.set(ConnectionState.CONNECTED, null);
-        List.copyOf(waiters).forEach(waiter -> waiter.complete(connection));
-        List.copyOf(reconnectListeners).forEach(Runnable::run);
+      if (!hasResponded) {
+        hasResponded = true;
+        ReleaseCheck.start(connection, loop, this::onReleaseChecked);
       }
+    }
+
+    private void onReleaseChecked(WeftException error) {
+      if (error != null) {
+        end(error);
+      } else if (watch == this) {
+        adopt();
+      }
+    }
+
+    private void adopt() {
+      current = connection;
+      rejection = null;
+      failedRounds = 0;
+      if (lost != null) {
+        EventLoop.LOG.log(
+            Level.INFO, "connected to the Weft node " + connection.endpoint().address());
+      }
+      state.set(ConnectionState.CONNECTED, null);
+      List.copyOf(waiters).forEach(waiter -> waiter.complete(connection));
+      List.copyOf(reconnectListeners).forEach(Runnable::run);
     }
 
     @Override

@@ -20,6 +20,7 @@ final class ConnectionRound {
   private final Endpoint lost;
   private WeftException accessError;
   private WeftException seedError;
+  private WeftException lastError;
   private boolean isAnySeedDown;
   private boolean hasOnlyOldNodes = true;
 
@@ -55,6 +56,7 @@ final class ConnectionRound {
   }
 
   void onFailure(ServerAddress address, WeftException error) {
+    lastError = error;
     hasOnlyOldNodes &= error.code() == Code.FEATURE_LEVEL;
     // A certificate need not cover the addresses that members advertise.
     boolean isSeed = seeds.contains(address) && error.code() != Code.FEATURE_LEVEL;
@@ -70,8 +72,7 @@ final class ConnectionRound {
   /** Returns the error with which operations fail after this round, or null if they should wait. */
   WeftException rejection() {
     if (hasOnlyOldNodes) {
-      return Errors.permanent(
-          Code.FEATURE_LEVEL, "the nodes are too old for this SDK; upgrade them");
+      return lastError;
     }
     if (accessError != null) {
       return accessError;

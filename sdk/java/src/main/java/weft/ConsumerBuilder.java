@@ -30,6 +30,9 @@ public final class ConsumerBuilder {
   private int timeoutMs;
   private Executor executor;
 
+  /** Tests raise this, so that a slow machine releases no delivery. */
+  long waitNanosMax = Prefetch.WAIT_NANOS_MAX;
+
   ConsumerBuilder(WeftClient client, List<String> topics, String group) {
     if (group.isEmpty() || topics.isEmpty()) {
       throw Errors.invalid("the group or the topic list is empty; name a group and a topic");
@@ -237,6 +240,7 @@ public final class ConsumerBuilder {
     List<SubscribeOpen> requests =
         topics.stream().map(topic -> open.setTopic(topic).build()).toList();
     Prefetch window = new Prefetch(open.getPrefetch(), handlers, limits.eventsMax(), priorities);
+    window.waitNanosMax = waitNanosMax;
     GroupConsumer consumer =
         new GroupConsumer(client, requests, window, TimeUnit.MILLISECONDS.toNanos(holdMsMax));
     client.track(client.consumers, consumer).join(timeoutMs);

@@ -186,9 +186,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
 
   /** Removes a stream's unwanted and overdue deliveries, and computes its window. */
   synchronized Demand demand(GroupStream stream, long nowNanos) {
-    boolean isHalted = isPaused || isStopped || stream.isGroupPaused;
-    // A node with a fixed window would replace the deliveries, unless the group is paused.
-    if (stream.isGroupPaused || isHalted && stream.isResizable) {
+    if (isPaused || isStopped || stream.isGroupPaused) {
       return new Demand(0, removeWaiting(stream), Long.MAX_VALUE);
     }
 
@@ -200,7 +198,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
       if (reserved > 0 && !isBlocked(delivery)) {
         reserved--;
       } else if (delivery.stream == stream) {
-        long remainingNanos = delivery.receivedNanos + stream.waitNanosMax() - nowNanos;
+        long remainingNanos = delivery.receivedNanos + prefetch.waitNanosMax - nowNanos;
         if (remainingNanos > 0) {
           nanosUntilRelease = remainingNanos;
           break;

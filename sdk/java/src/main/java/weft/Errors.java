@@ -64,6 +64,7 @@ final class Errors {
 
   private static WeftException fromTransport(Status status) {
     String text = status.getDescription() == null ? "the stream ended" : status.getDescription();
+    // grpc-java reports the HTTP/2 error code of a reset only as text.
     if (text.contains("INADEQUATE_SECURITY")) {
       return permanent(Code.TLS, "the node requires TLS; use https:// or set WEFT_TLS_CA");
     }

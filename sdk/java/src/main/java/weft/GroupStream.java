@@ -40,12 +40,6 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   private static final NackFrame CLOSED =
       ReceivedEvent.nackFrame("the consumer closed before the delivery was settled").build();
 
-  /** How long a delivery waits for the application before it is released to the group. */
-  private static final long WAIT_NANOS_MAX = 1_000_000_000L;
-
-  /** A node with a fixed window replaces released deliveries at once. */
-  private static final long FIXED_WINDOW_WAIT_NANOS_MAX = 10_000_000_000L;
-
   /** How long a node keeps the deliveries of a consumer that has no stream. */
   private static final int CLAIM_TIMEOUT_MS = 10_000;
 
@@ -67,9 +61,6 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
 
   boolean isGroupPaused;
 
-  /** Whether the node of the latest stream accepts {@code window} frames. */
-  boolean isResizable;
-
   /** The number of held deliveries that the application has. The table's lock guards it. */
   int taken;
 
@@ -89,7 +80,6 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   private boolean isWritable;
   private boolean isLeaving;
   private Future<?> extendTimer;
-  private boolean acceptsOutputs;
   private int streams;
   private int window;
   private Future<?> abandonTimer;
@@ -134,10 +124,6 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
         .build();
   }
 
-  long waitNanosMax() {
-    return isResizable ? WAIT_NANOS_MAX : FIXED_WINDOW_WAIT_NANOS_MAX;
-  }
-
   /** Resizes the node's window to what the consumer wants, and releases what it no longer does. */
   void adjust() {
     if (!isWritable) {
@@ -145,7 +131,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     }
     long nowNanos = System.nanoTime();
     Demand demand = table.demand(this, nowNanos);
-    if (isResizable && demand.window() != window) {
+    if (demand.window() != window) {
       window = demand.window();
       send(SubscribeRequest.newBuilder().setWindow(window).build());
     }
@@ -193,7 +179,6 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     groupId = response.getGroup().getId();
     maxDeliveries = response.getGroup().getSettings().getMaxDeliveries();
     isGroupPaused = response.getGroup().getSettings().getPaused();
-    isResizable = response.getAcceptsWindow();
     connections.logWarnings(response.getWarningsList());
     EventLoop.cancel(abandonTimer);
     abandonTimer = null;
@@ -202,11 +187,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     scheduleExtensions(response.getAckDeadlineMs());
     adjust();
     unconfirmed.keySet().forEach(this::sendAck);
-    acceptsOutputs = response.getAcceptsOutputs();
-    // Nodes that are too old for outputs keep their subscriptions open while they are isolated.
-    if (acceptsOutputs) {
-      keepConnection();
-    }
+    keepConnection();
     opened.complete(null);
     advance();
   }
@@ -313,12 +294,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   }
 
   private void sendOutputAcks() {
-    if (!isWritable) {
-      return;
-    }
-    if (!acceptsOutputs) {
-      outputAcks.rejectAsUnsupported();
-    } else if (outputRetryTimer == null) {
+    if (isWritable && outputRetryTimer == null) {
       for (AckPublishFrame frame : outputAcks.takeFrames(() -> nextRequestId++)) {
         send(SubscribeRequest.newBuilder().setAckPublish(frame).build());
       }

@@ -156,10 +156,6 @@ public final class KeyLock implements AutoCloseable {
   /** Returns false if the key has another holder. */
   private boolean tryWrite(Deadline deadline) {
     GetKeyResponse current = lookUp(deadline);
-    if (!current.getExpiresKeys()) {
-      String text = "locks require feature level 4; upgrade the cluster";
-      throw Errors.permanent(Code.FEATURE_LEVEL, text);
-    }
     if (current.hasLatest() && !adopt(current)) {
       return false;
     }

@@ -10,20 +10,14 @@ import java.net.InetSocketAddress;
 import java.util.HashSet;
 import java.util.Set;
 import java.util.concurrent.Executor;
-import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * A gRPC channel to one node, which adds the token to each call.
  *
- * @param rejectsCompression set once the node has turned out not to accept gzip
  * @param consumers the streams for which a replaced connection stays open; confined to the loop
  */
 record NodeConnection(
-    Endpoint endpoint,
-    ManagedChannel channel,
-    TokenSource tokens,
-    AtomicBoolean rejectsCompression,
-    Set<StreamMonitor> consumers) {
+    Endpoint endpoint, ManagedChannel channel, TokenSource tokens, Set<StreamMonitor> consumers) {
   private static final int MESSAGE_BYTES_MAX = 64 << 20;
 
   /**
@@ -50,8 +44,7 @@ record NodeConnection(
     // a GOAWAY.
     builder.maxInboundMessageSize(MESSAGE_BYTES_MAX).disableServiceConfigLookUp();
     ManagedChannel channel = builder.executor(executor).build();
-    return new NodeConnection(
-        endpoint, channel, settings.tokens(), new AtomicBoolean(), new HashSet<>());
+    return new NodeConnection(endpoint, channel, settings.tokens(), new HashSet<>());
   }
 
   /** Creates a call of the SDK, which no gRPC context of the application can cancel. */

@@ -161,14 +161,6 @@ final class OutputAcks {
     inFlight.clear();
   }
 
-  /** Fails the queued acks, because the node would end the stream at their frame. */
-  void rejectAsUnsupported() {
-    String text = "the node does not support acks with outputs; upgrade the cluster";
-    while (!queued.isEmpty()) {
-      reject(queued.remove(), Errors.permanent(Code.FEATURE_LEVEL, text));
-    }
-  }
-
   void abandon(WeftException error) {
     onStreamLost();
     onResult.accept(queued.stream().map(ack -> ack.delivery).toList(), error);

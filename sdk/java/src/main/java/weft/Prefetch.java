@@ -10,6 +10,8 @@ import java.util.Set;
  * the {@link DeliveryTable} guards it.
  */
 final class Prefetch {
+  static final long WAIT_NANOS_MAX = 1_000_000_000;
+
   /** The work that a consumer fetches ahead of its handlers. */
   private static final long HORIZON_NANOS = 100_000_000;
 
@@ -32,6 +34,9 @@ final class Prefetch {
    * those of high priority, or without priorities, those whose deliveries were released.
    */
   private final Set<String> preferred = new HashSet<>();
+
+  /** How long a delivery waits for the application before it is released to the group. */
+  long waitNanosMax = WAIT_NANOS_MAX;
 
   private int ahead;
   private double meanNanos;

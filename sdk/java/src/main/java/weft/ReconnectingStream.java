@@ -60,7 +60,7 @@ abstract class ReconnectingStream<Q, R> {
     return true;
   }
 
-  /** Returns whether to compress requests, if the node accepts that. */
+  /** Returns whether to compress requests. */
   boolean wantsCompression() {
     return false;
   }
@@ -186,10 +186,9 @@ abstract class ReconnectingStream<Q, R> {
   }
 
   private void open(NodeConnection connection) {
-    boolean isCompressed = wantsCompression() && !connection.rejectsCompression().get();
     CallOptions options = CallOptions.DEFAULT.withExecutor(loop);
     AuthenticatedCall<Q, R> opened =
-        connection.newCall(method, isCompressed ? options.withCompression("gzip") : options);
+        connection.newCall(method, wantsCompression() ? options.withCompression("gzip") : options);
     call = opened;
     callConnection = connection;
     isReading = false;
@@ -214,12 +213,6 @@ abstract class ReconnectingStream<Q, R> {
               return;
             }
             WeftException error = opened.errorOf(status, trailers);
-            if (isCompressed && status.getCode() == Status.Code.UNIMPLEMENTED) {
-              String problem = connection.endpoint().address() + " does not accept gzip";
-              EventLoop.LOG.log(Level.WARNING, "publishing uncompressed, because " + problem);
-              connection.rejectsCompression().set(true);
-              error = Errors.unreachable(problem);
-            }
             connections.report(connection, error);
             restart(error);
           }

@@ -1,10 +1,7 @@
 package weft;
 
-import com.google.protobuf.Descriptors.FieldDescriptor;
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.time.Instant;
-import java.util.List;
 import java.util.Map;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
@@ -101,16 +98,9 @@ public final class TopicAdmin {
             .setNamespace(namespace)
             .setPartitions(Errors.inRange("count", count, 1, 1024))
             .build();
-    Topic topic =
-        EventLoop.await(
-            UnaryCall.idempotent(
-                    connections, TopicsGrpc.getConfigureTopicMethod(), request, timeoutMs)
-                .start());
-    if (topic.getPartitions() != count) {
-      String text = "the node cannot change the partition count; upgrade the cluster";
-      throw Errors.permanent(WeftException.Code.FEATURE_LEVEL, text);
-    }
-    return topic;
+    return EventLoop.await(
+        UnaryCall.idempotent(connections, TopicsGrpc.getConfigureTopicMethod(), request, timeoutMs)
+            .start());
   }
 
   /** Deletes all events of a topic. Returns each partition's first retained offset. */
@@ -163,13 +153,10 @@ public final class TopicAdmin {
     CreateGroupRequest.Builder request =
         CreateGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace);
     options.accept(request);
-    Group created =
-        EventLoop.await(
-            UnaryCall.atMostOnce(
-                    connections, TopicsGrpc.getCreateGroupMethod(), request.build(), timeoutMs)
-                .start());
-    warnOfIgnoredLimits(topic, request.getSettings(), created);
-    return created;
+    return EventLoop.await(
+        UnaryCall.atMostOnce(
+                connections, TopicsGrpc.getCreateGroupMethod(), request.build(), timeoutMs)
+            .start());
   }
 
   /**
@@ -187,29 +174,10 @@ public final class TopicAdmin {
         ConfigureGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace);
     request.setWidenOnly(widenOnly);
     changes.accept(request.getSettingsBuilder());
-    Group changed =
-        EventLoop.await(
-            UnaryCall.idempotent(
-                    connections, TopicsGrpc.getConfigureGroupMethod(), request.build(), timeoutMs)
-                .start());
-    warnOfIgnoredLimits(topic, request.getSettings(), changed);
-    return changed;
-  }
-
-  /** Reports each declared limit that a group lacks, because an older node drops unknown fields. */
-  static void warnOfIgnoredLimits(String topic, GroupSettings declared, Group group) {
-    for (String name : List.of("max_concurrent", "rate_limit", "rate_period_ms", "fair_header")) {
-      FieldDescriptor field = GroupSettings.getDescriptor().findFieldByName(name);
-      Object actual = group.getSettings().getField(field);
-      if (declared.hasField(field) && !declared.getField(field).equals(actual)) {
-        String problem =
-            "group %s of topic %s has %s \"%s\", not the declared \"%s\""
-                .formatted(group.getName(), topic, name, actual, declared.getField(field));
-        EventLoop.LOG.log(
-            Level.WARNING,
-            problem + "; configure the group once all nodes run release 0.6 or later");
-      }
-    }
+    return EventLoop.await(
+        UnaryCall.idempotent(
+                connections, TopicsGrpc.getConfigureGroupMethod(), request.build(), timeoutMs)
+            .start());
   }
 
   /** Returns a consumer group with its progress and members. Fails with {@code UNKNOWN_GROUP}. */

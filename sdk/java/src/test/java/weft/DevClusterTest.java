@@ -11,8 +11,6 @@ import java.time.Duration;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Optional;
-import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.logging.Logger;
 import org.junit.AfterClass;
 import org.junit.BeforeClass;
 import org.junit.Rule;
@@ -157,26 +155,12 @@ public class DevClusterTest {
   }
 
   @Test
-  public void aLimitThatTheGroupLacksIsReported() {
-    List<String> warnings = new CopyOnWriteArrayList<>();
-    Logger logger = Logger.getLogger(EventLoop.LOG.getName());
-    logger.setFilter(
-        entry -> !entry.getMessage().contains("declared") || warnings.add(entry.getMessage()));
-    try {
-      client.topics().create("limited", topic -> topic.setPartitions(1));
-      GroupSettings limits =
-          GroupSettings.newBuilder().setMaxConcurrent(4).setFairHeader("tenant").build();
-      Group group =
-          client.topics().createGroup("limited", "billing", request -> request.setSettings(limits));
-      assertEquals(4, group.getSettings().getMaxConcurrent());
-      assertEquals(List.of(), warnings);
-
-      // An older node returns the group without the fields that it does not know.
-      TopicAdmin.warnOfIgnoredLimits("limited", limits, group.toBuilder().clearSettings().build());
-      assertEquals(2, warnings.size());
-    } finally {
-      logger.setFilter(null);
-    }
+  public void aNewGroupHasItsDeclaredLimits() {
+    client.topics().create("limited", topic -> topic.setPartitions(1));
+    GroupSettings limits = GroupSettings.newBuilder().setMaxConcurrent(4).build();
+    Group group =
+        client.topics().createGroup("limited", "billing", request -> request.setSettings(limits));
+    assertEquals(4, group.getSettings().getMaxConcurrent());
   }
 
   @Test

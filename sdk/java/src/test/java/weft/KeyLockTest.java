@@ -25,7 +25,6 @@ public class KeyLockTest {
   /** One key in memory. */
   private static final class MemoryKey implements KeyLock.Store {
     final List<WeftEvent> log = new CopyOnWriteArrayList<>();
-    boolean expiresKeys = true;
 
     /** Replaces the receipt of the first write. */
     Supplier<CompletableFuture<Long>> firstReceipt = () -> CompletableFuture.completedFuture(0L);
@@ -36,7 +35,7 @@ public class KeyLockTest {
 
     @Override
     public CompletableFuture<GetKeyResponse> lookUp(byte[] key) {
-      GetKeyResponse.Builder response = GetKeyResponse.newBuilder().setExpiresKeys(expiresKeys);
+      GetKeyResponse.Builder response = GetKeyResponse.newBuilder();
       if (hasValue()) {
         int last = log.size() - 1;
         response.getLatestBuilder().setOffset(last).setEvent(log.get(last).proto());
@@ -118,11 +117,5 @@ public class KeyLockTest {
     KeyLock lock = builder.acquire();
     client.close();
     assertFalse(lock.isHeld());
-  }
-
-  @Test
-  public void needsKeysThatExpire() {
-    key.expiresKeys = false;
-    assertEquals(Code.FEATURE_LEVEL, assertThrows(WeftException.class, builder::acquire).code());
   }
 }

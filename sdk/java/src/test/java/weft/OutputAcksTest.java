@@ -2,7 +2,6 @@ package weft;
 
 import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
 import static weft.ScriptedNode.failure;
 import static weft.ScriptedNode.take;
 
@@ -48,19 +47,19 @@ public class OutputAcksTest {
     node.close();
   }
 
-  private void accept(boolean acceptsOutputs) {
+  private void accept() {
     stream = take(node.subscribers);
     stream.next();
     stream.endAfterHalfClose();
     SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
-    response.getOpenedBuilder().setAckDeadlineMs(3_600_000).setAcceptsOutputs(acceptsOutputs);
+    response.getOpenedBuilder().setAckDeadlineMs(3_600_000);
     stream.send(response.build());
   }
 
-  private CompletableFuture<Void> ackWithOutput(boolean acceptsOutputs) {
+  private CompletableFuture<Void> ackWithOutput() {
     CompletableFuture<EventStream<ReceivedEvent>> opening =
         CompletableFuture.supplyAsync(() -> client.consumer("orders", "billing").open());
-    accept(acceptsOutputs);
+    accept();
     deliveries = opening.join();
     SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
     response.getDeliveriesBuilder().addDeliveriesBuilder().setEpoch(1);
@@ -88,7 +87,7 @@ public class OutputAcksTest {
 
   @Test
   public void closingWaitsForTheRetryAndTheNackOfRejectedOutputs() {
-    CompletableFuture<Void> confirmation = ackWithOutput(true);
+    CompletableFuture<Void> confirmation = ackWithOutput();
     CompletableFuture<Void> closing = CompletableFuture.runAsync(deliveries::close);
     refuse(ErrorCode.ERROR_CODE_OVERLOADED, Retry.RETRY_SAME);
     refuse(ErrorCode.ERROR_CODE_UNKNOWN_TOPIC, Retry.RETRY_NEVER);
@@ -99,10 +98,10 @@ public class OutputAcksTest {
 
   @Test
   public void aRefusalAfterALostStreamIsAnUnknownOutcome() {
-    CompletableFuture<Void> confirmation = ackWithOutput(true);
+    CompletableFuture<Void> confirmation = ackWithOutput();
     stream.next();
     stream.fail("NO_OWNER", "SAME");
-    accept(true);
+    accept();
     refuse(ErrorCode.ERROR_CODE_FAILED_PRECONDITION, Retry.RETRY_NEVER);
     assertEquals(Code.OUTCOME_UNKNOWN, failure(confirmation).code());
   }
@@ -116,12 +115,5 @@ public class OutputAcksTest {
     }
     List<AckPublishFrame> frames = acks.takeFrames(new AtomicLong()::incrementAndGet);
     assertEquals(List.of(2, 2), frames.stream().map(AckPublishFrame::getAcksCount).toList());
-  }
-
-  @Test
-  public void anOlderNodeGetsANackInsteadOfAPlainAck() {
-    CompletableFuture<Void> confirmation = ackWithOutput(false);
-    assertTrue(stream.next().hasNack());
-    assertEquals(Code.FEATURE_LEVEL, failure(confirmation).code());
   }
 }

@@ -291,9 +291,10 @@ public class ProducerTest {
   }
 
   @Test
-  public void rejectsNodesOfAnEarlierRelease() {
-    node.heartbeatMs = 0;
-    assertEquals(
-        Code.FEATURE_LEVEL, assertThrows(WeftException.class, node.client()::connect).code());
+  public void rejectsAClusterBelowLevel6() {
+    node.featureLevel = 5;
+    WeftException error = assertThrows(WeftException.class, node.client()::connect);
+    assertEquals(Code.FEATURE_LEVEL, error.code());
+    assertTrue(error.getMessage(), error.getMessage().contains("0.6.0 at feature level 5"));
   }
 }

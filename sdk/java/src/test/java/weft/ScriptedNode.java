@@ -27,12 +27,14 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import weft.v1.ClusterGrpc;
 import weft.v1.EventsGrpc;
+import weft.v1.GetVersionRequest;
 import weft.v1.OpenProducerRequest;
 import weft.v1.OpenProducerResponse;
 import weft.v1.PublishStreamRequest;
 import weft.v1.PublishStreamResponse;
 import weft.v1.SubscribeRequest;
 import weft.v1.SubscribeResponse;
+import weft.v1.Version;
 import weft.v1.WatchMembersRequest;
 import weft.v1.WatchMembersResponse;
 
@@ -56,7 +58,16 @@ final class ScriptedNode implements AutoCloseable {
       this.heartbeat = heartbeat;
     }
 
+    /** Returns the next request that does not resize a subscription's window. */
     Q next() {
+      Q request = take(requests);
+      while (request instanceof SubscribeRequest frame && frame.hasWindow()) {
+        request = take(requests);
+      }
+      return request;
+    }
+
+    Q nextOrWindow() {
       return take(requests);
     }
 
@@ -95,7 +106,7 @@ final class ScriptedNode implements AutoCloseable {
       new LinkedBlockingQueue<>();
   final BlockingQueue<Stream<SubscribeRequest, SubscribeResponse>> subscribers =
       new LinkedBlockingQueue<>();
-  volatile int heartbeatMs = 500;
+  volatile int featureLevel = 6;
   volatile boolean isSilent;
   volatile boolean isTokenRevoked;
 
@@ -166,6 +177,12 @@ final class ScriptedNode implements AutoCloseable {
 
   private final class Members extends ClusterGrpc.ClusterImplBase {
     @Override
+    public void getVersion(GetVersionRequest request, StreamObserver<Version> out) {
+      out.onNext(Version.newBuilder().setVersion("0.6.0").setFeatureLevel(featureLevel).build());
+      out.onCompleted();
+    }
+
+    @Override
     public void watchMembers(
         WatchMembersRequest request, StreamObserver<WatchMembersResponse> out) {
       String token = TOKEN.get();
@@ -175,7 +192,7 @@ final class ScriptedNode implements AutoCloseable {
             if (isTokenRevoked || expiredToken.equals(token)) {
               out.onError(status("UNAUTHENTICATED", "NEVER"));
             } else if (!isSilent) {
-              out.onNext(WatchMembersResponse.newBuilder().setHeartbeatMs(heartbeatMs).build());
+              out.onNext(WatchMembersResponse.newBuilder().setHeartbeatMs(500).build());
             }
           };
       timer.scheduleWithFixedDelay(heartbeat, 0, 100, TimeUnit.MILLISECONDS);

@@ -38,7 +38,6 @@ public class SubscriberTest {
   @Rule public final Timeout timeout = Timeout.seconds(180);
 
   private final BlockingQueue<String> steps = new LinkedBlockingQueue<>();
-  private boolean acceptsWindow;
   private ScriptedNode node;
   private WeftClient client;
   private ScriptedNode.Stream<SubscribeRequest, SubscribeResponse> stream;
@@ -63,7 +62,6 @@ public class SubscriberTest {
     SubscribeOpen open = stream.next().getOpen();
     SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
     response.getOpenedBuilder().setAckDeadlineMs(3_600_000).putOffsets(0, 5).putOffsets(1, 9);
-    response.getOpenedBuilder().setAcceptsWindow(acceptsWindow);
     response.getOpenedBuilder().getTopicBuilder().setId(7);
     stream.send(response.build());
     return open;
@@ -76,7 +74,9 @@ public class SubscriberTest {
   }
 
   private ConsumerBuilder consumer() {
-    return client.consumer("orders", "billing");
+    ConsumerBuilder builder = client.consumer("orders", "billing");
+    builder.waitNanosMax = Duration.ofHours(1).toNanos();
+    return builder;
   }
 
   /** Delivers one event per key, with offsets from 0. */
@@ -102,6 +102,14 @@ public class SubscriberTest {
             .setFirst(first)
             .setLast(last)
             .build());
+  }
+
+  private void awaitClosedWindow() {
+    SubscribeRequest request;
+    do {
+      request = stream.nextOrWindow();
+      assertTrue(request.toString(), request.hasWindow());
+    } while (request.getWindow() > 0);
   }
 
   private AckFrame confirmAck() {
@@ -170,12 +178,10 @@ public class SubscriberTest {
 
     stream.endAfterHalfClose();
     deliveries.close();
+    assertEquals(release(1, 2), stream.next().getNack());
     NackFrame nack = stream.next().getNack();
     assertFalse(nack.getRelease());
     assertEquals(range(1, 0, 0), nack.getRangesList());
-    assertEquals(
-        NackFrame.newBuilder().setRelease(true).addAllRanges(range(1, 1, 2)).build(),
-        stream.next().getNack());
     assertFalse(deliveries.iterator().hasNext());
   }
 
@@ -221,21 +227,16 @@ public class SubscriberTest {
 
   @Test
   public void aBusyConsumerReleasesWhatWaitsAndAPausedGroupGetsNoWindow() {
-    acceptsWindow = true;
-    EventStream<ReceivedEvent> deliveries = open(consumer()::open);
+    EventStream<ReceivedEvent> deliveries = open(client.consumer("orders", "billing")::open);
     deliver(1, "a", "b");
     deliveries.iterator().next();
-    SubscribeRequest request = stream.next();
-    while (request.hasWindow()) {
-      request = stream.next();
-    }
-    assertEquals(release(1, 1), request.getNack());
+    assertEquals(release(1, 1), stream.next().getNack());
 
     SubscribeResponse.Builder settings = SubscribeResponse.newBuilder();
     settings.getSettingsBuilder().getGroupBuilder().setAckDeadlineMs(3_000_000);
     settings.getSettingsBuilder().getGroupBuilder().getSettingsBuilder().setPaused(true);
     stream.send(settings.build());
-    assertEquals(SubscribeRequest.newBuilder().setWindow(0).build(), stream.next());
+    awaitClosedWindow();
   }
 
   @Test
@@ -304,13 +305,12 @@ public class SubscriberTest {
                 String.valueOf(hasOwnHook))
             .start();
     try {
-      acceptsWindow = true;
       accept();
       stream.endAfterHalfClose();
       deliver(1, "a");
       worker.getInputStream().read();
       worker.toHandle().destroy();
-      assertEquals(SubscribeRequest.newBuilder().setWindow(0).build(), stream.next());
+      awaitClosedWindow();
       if (hasOwnHook) {
         assertFalse(worker.waitFor(2, TimeUnit.SECONDS));
       }
@@ -348,15 +348,15 @@ public class SubscriberTest {
   }
 
   @Test
-  public void aPauseReleasesWaitingDeliveriesAfterTheRunningOne() {
+  public void aPauseReleasesWaitingDeliveriesAndKeepsTheRunningOne() {
     EventStream<ReceivedEvent> deliveries = open(consumer()::open);
     deliver(1, "a", "b");
     ReceivedEvent running = deliveries.iterator().next();
     deliveries.pause();
     assertEquals(Optional.empty(), deliveries.poll(Duration.ZERO));
+    assertEquals(release(1, 1), stream.next().getNack());
     running.ack();
     assertEquals(range(1, 0, 0), confirmAck().getRangesList());
-    assertEquals(release(1, 1), stream.next().getNack());
 
     stream.endAfterHalfClose();
     deliveries.resume();
