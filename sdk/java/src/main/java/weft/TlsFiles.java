@@ -6,7 +6,6 @@ import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.KeyFactory;
@@ -69,15 +68,15 @@ final class TlsFiles implements Supplier<ChannelCredentials> {
     TlsChannelCredentials.Builder tls = TlsChannelCredentials.newBuilder();
     try {
       if (caFile != null) {
-        byte[] authorities = read("CA", caFile);
+        String authorities = TextFile.read("CA", caFile);
         firstCertificate(caFile, authorities);
-        tls.trustManager(new ByteArrayInputStream(authorities));
+        tls.trustManager(stream(authorities));
       }
       if (keyFile != null) {
-        byte[] chain = read("certificate", certificateFile);
-        byte[] key = read("key", keyFile);
+        String chain = TextFile.read("certificate", certificateFile);
+        String key = TextFile.read("key", keyFile);
         checkKey(firstCertificate(certificateFile, chain).getPublicKey(), key);
-        tls.keyManager(new ByteArrayInputStream(chain), new ByteArrayInputStream(key));
+        tls.keyManager(stream(chain), stream(key));
       }
     } catch (IOException error) {
       throw Errors.invalid("the TLS files cannot be read: " + error);
@@ -85,16 +84,11 @@ final class TlsFiles implements Supplier<ChannelCredentials> {
     return tls.build();
   }
 
-  private static byte[] read(String kind, Path file) {
-    try {
-      return Files.readAllBytes(file);
-    } catch (IOException error) {
-      throw Errors.invalid("the " + kind + " file cannot be read (" + error + "); check its path");
-    }
+  private static ByteArrayInputStream stream(String pem) {
+    return new ByteArrayInputStream(pem.getBytes(StandardCharsets.UTF_8));
   }
 
-  private static List<PemBlock> blocks(Path file, byte[] content, String labelSuffix) {
-    String text = new String(content, StandardCharsets.ISO_8859_1);
+  private static List<PemBlock> blocks(Path file, String text, String labelSuffix) {
     List<PemBlock> blocks = new ArrayList<>();
     int end = 0;
     for (Matcher match = PEM_BLOCK.matcher(text); match.find(); end = match.end()) {
@@ -108,7 +102,7 @@ final class TlsFiles implements Supplier<ChannelCredentials> {
     return blocks;
   }
 
-  private static Certificate firstCertificate(Path file, byte[] content) {
+  private static Certificate firstCertificate(Path file, String content) {
     PemBlock first = blocks(file, content, "CERTIFICATE").get(0);
     try {
       return CertificateFactory.getInstance("X.509")
@@ -119,7 +113,7 @@ final class TlsFiles implements Supplier<ChannelCredentials> {
   }
 
   /** A renewal writes two files, and the TLS library would accept a key of the other generation. */
-  private void checkKey(PublicKey certified, byte[] content) {
+  private void checkKey(PublicKey certified, String content) {
     PemBlock key = blocks(keyFile, content, "PRIVATE KEY").get(0);
     String algorithm = SIGNATURE_BY_KEY_TYPE.get(certified.getAlgorithm());
     // The TLS library supports further formats if Bouncy Castle is on the class path.

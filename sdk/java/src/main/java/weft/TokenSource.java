@@ -1,10 +1,6 @@
 package weft;
 
-import java.io.IOException;
 import java.lang.System.Logger.Level;
-import java.nio.charset.Charset;
-import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.concurrent.TimeUnit;
 
@@ -71,21 +67,7 @@ final class TokenSource {
   }
 
   private static String read(Path file) {
-    String origin = "the token file " + file;
-    try {
-      return parse(origin, decode(Files.readAllBytes(file)));
-    } catch (IOException error) {
-      throw Errors.invalid(
-          origin + " cannot be read (" + error + "); check tokenFile or WEFT_TOKEN_FILE");
-    }
-  }
-
-  /** Windows PowerShell redirects output as UTF-16. */
-  private static String decode(byte[] content) {
-    int mark = content.length < 2 ? 0 : (content[0] & 0xff) << 8 | content[1] & 0xff;
-    boolean isUtf16 = mark == 0xfeff || mark == 0xfffe;
-    Charset charset = isUtf16 ? StandardCharsets.UTF_16 : StandardCharsets.UTF_8;
-    return new String(content, charset).replace("\uFEFF", "");
+    return parse("the token file " + file, TextFile.read("token", file));
   }
 
   private static String parse(String origin, String text) {

@@ -7,7 +7,7 @@ import static org.junit.Assert.assertTrue;
 import static weft.ScriptedNode.failure;
 
 import java.io.IOException;
-import java.nio.charset.Charset;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -188,11 +188,9 @@ public class TokenFileTest {
 
   @Test
   public void ignoresWhitespaceAndAByteOrderMark() throws IOException {
-    for (String encoding : List.of("UTF-8", "UTF-16LE", "UTF-16BE")) {
-      Files.writeString(file, "\uFEFF weft_first\r\n", Charset.forName(encoding));
-      builder().connect().close();
-      assertEquals("weft_first", node.lastToken);
-    }
+    Files.writeString(file, "\uFEFF weft_first\r\n");
+    builder().connect().close();
+    assertEquals("weft_first", node.lastToken);
   }
 
   @Test
@@ -201,6 +199,8 @@ public class TokenFileTest {
     assertConnectFails("is invalid");
     Files.writeString(file, "\n");
     assertConnectFails("is empty");
+    Files.writeString(file, "weft_secret", StandardCharsets.UTF_16);
+    assertConnectFails("is not valid UTF-8");
     Files.delete(file);
     assertConnectFails("cannot be read");
   }
