@@ -40,6 +40,7 @@ import weft.ServiceRegistration;
 import weft.SlotChange;
 import weft.WeftClient;
 import weft.WeftEvent;
+import weft.WeftException;
 import weft.WeftProducer;
 import weft.v1.CreateTopicRequest;
 import weft.v1.GroupSettings;
@@ -415,7 +416,11 @@ public final class Driver {
               .key(delivery.event().keyBytes())
               .data(delivery.event().data())
               .build();
-      delivery.ackAndPublish(OutputEvent.of(headers.get("output-topic"), copy));
+      OutputEvent output = OutputEvent.of(headers.get("output-topic"), copy);
+      delivery.ackAndPublish(output);
+      if (headers.containsKey("ack-again")) {
+        emit(command, "acked_again", outcomeOf(() -> delivery.ackAndPublish(output)));
+      }
     }
     emit(command, "finished", position(delivery));
     if (headers.containsKey("result")) {
@@ -423,6 +428,15 @@ public final class Driver {
     }
     if (headers.containsKey("result-bytes")) {
       delivery.ack(new byte[Integer.parseInt(headers.get("result-bytes"))]);
+    }
+  }
+
+  private static Map<String, Object> outcomeOf(Runnable action) {
+    try {
+      action.run();
+      return OK;
+    } catch (WeftException error) {
+      return Map.of("error", Codec.error(error));
     }
   }
 

@@ -456,6 +456,9 @@ final class DeliveryTable implements ReceivedEvent.Settler {
   @Override
   public synchronized CompletableFuture<Void> ack(
       ReceivedEvent delivery, ByteString result, List<Output> outputs) {
+    if (delivery.state == State.SETTLED) {
+      ReceivedEvent.checkRepeatedAck(result, outputs);
+    }
     if (delivery.confirmation == null && settle(new Outcome(delivery, result, outputs, null))) {
       delivery.confirmation = new CompletableFuture<>();
     }

@@ -90,6 +90,8 @@ public final class FakeDelivery {
           outcome = Outcome.ACKED;
           result = bytes;
           outputs = events;
+        } else {
+          ReceivedEvent.checkRepeatedAck(bytes, events);
         }
         return outcome == Outcome.ACKED
             ? CompletableFuture.completedFuture(null)

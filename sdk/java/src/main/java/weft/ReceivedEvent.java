@@ -12,7 +12,8 @@ import weft.v1.Output;
  * One delivery of an event to a consumer group. It is thread-safe.
  *
  * <p>Its ack deadline is extended until it is settled by {@link #ack}, {@link #nack} or {@link
- * #park}. Only the first of these has an effect.
+ * #park}. Only the first of these has an effect. A later ack with outputs or a result, which would
+ * be dropped, throws {@code INVALID_ARGUMENT}.
  */
 public final class ReceivedEvent {
   private static final int RESULT_BYTES_MAX = 4096;
@@ -171,6 +172,14 @@ public final class ReceivedEvent {
   /** Moves the event to the group's dead-letter topic, with a reason. */
   public void park(String reason) {
     settler().nack(this, nackFrame(reason).setPark(true).build());
+  }
+
+  /** Rejects a further ack of a settled delivery if its content would be dropped. */
+  static void checkRepeatedAck(ByteString result, List<Output> outputs) {
+    if (!result.isEmpty() || !outputs.isEmpty()) {
+      throw Errors.invalid(
+          "the delivery is already settled; pass all outputs and the result to its first ack");
+    }
   }
 
   private Settler settler() {

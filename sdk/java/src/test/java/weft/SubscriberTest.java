@@ -2,6 +2,7 @@ package weft;
 
 import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertFalse;
+import static org.junit.Assert.assertSame;
 import static org.junit.Assert.assertThrows;
 import static org.junit.Assert.assertTrue;
 import static weft.ScriptedNode.failure;
@@ -244,12 +245,35 @@ public class SubscriberTest {
     FakeDelivery order = FakeDelivery.of(WeftEvent.of("customer-7", "one espresso"));
     order.delivery().ackAndPublish(OutputEvent.of("invoices", order.delivery().event())).join();
     order.delivery().park("late");
+    assertRejectsContent(order.delivery());
     assertEquals(FakeDelivery.Outcome.ACKED, order.outcome());
     assertEquals("one espresso", order.outputs().get(0).event().text());
 
     FakeDelivery retried = FakeDelivery.of("orders", WeftEvent.of("", ""), 2);
     retried.delivery().nack(Duration.ofSeconds(retried.delivery().attempt()));
     assertEquals(Duration.ofSeconds(2), retried.delay());
+  }
+
+  @Test
+  public void aSettledDeliveryRejectsOutputsAndResults() {
+    Iterator<ReceivedEvent> deliveries = open(consumer()::open).iterator();
+    deliver(1, "a", "b");
+    ReceivedEvent acked = deliveries.next();
+    assertSame(acked.ack(), acked.ack());
+    assertRejectsContent(acked);
+    confirmAck();
+
+    ReceivedEvent nacked = deliveries.next();
+    nacked.nack();
+    assertRejectsContent(nacked);
+  }
+
+  private static void assertRejectsContent(ReceivedEvent settled) {
+    OutputEvent output = OutputEvent.of("receipts", settled.event());
+    assertEquals(
+        Code.INVALID_ARGUMENT,
+        assertThrows(WeftException.class, () -> settled.ackAndPublish(output)).code());
+    assertThrows(WeftException.class, () -> settled.ack(new byte[1]));
   }
 
   /** A worker whose job ends with a line of input. */
