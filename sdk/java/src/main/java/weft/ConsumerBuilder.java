@@ -142,7 +142,7 @@ public final class ConsumerBuilder {
   /**
    * Like {@link #start}, but decodes each payload. An event that cannot be decoded is dead-lettered
    * without a call of the handler, because a retry would fail again. A key's deletion has no value,
-   * so it is acked, unless the serializer accepts empty data.
+   * so it is dead-lettered too.
    */
   public <T> GroupConsumer startTyped(EventSerializer<T> serializer, TypedHandler<T> handler) {
     return start(decoding(serializer, handler));
@@ -186,12 +186,14 @@ public final class ConsumerBuilder {
     return delivery -> {
       T value;
       try {
+        if (delivery.isDeletion()) {
+          throw Errors.invalid(
+              "the event is a key's deletion, which has no value; pass onDelete to startTyped");
+        }
         value = delivery.event().decode(serializer);
       } catch (WeftException error) {
-        if (!delivery.isDeletion()) {
-          EventLoop.LOG.log(Level.WARNING, "dead-lettering " + delivery + ": " + error.detail());
-          delivery.park(error.detail());
-        }
+        EventLoop.LOG.log(Level.WARNING, "dead-lettering " + delivery + ": " + error.detail());
+        delivery.park(error.detail());
         return;
       }
       handler.handle(delivery, value);

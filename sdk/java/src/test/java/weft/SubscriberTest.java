@@ -449,6 +449,18 @@ public class SubscriberTest {
   }
 
   @Test
+  public void aTypedHandlerDeadLettersADeletionEvenIfEmptyDataDecodes() {
+    EventSerializer<Delivery> messages = EventSerializer.protobuf(Delivery.parser());
+    open(() -> consumer().startTyped(messages, (delivery, message) -> steps.add("called")));
+    WeftEvent deletion = WeftEvent.builder().key("a").type(WeftEvent.TOMBSTONE_TYPE).build();
+    SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
+    response.getDeliveriesBuilder().addDeliveriesBuilder().setEvent(deletion.proto().toByteString());
+    stream.send(response.build());
+    assertTrue(stream.next().getNack().getPark());
+    assertTrue(steps.isEmpty());
+  }
+
+  @Test
   public void aHandlerCanCloseItsClient() {
     GroupConsumer consumer = open(() -> consumer().start(delivery -> client.close()));
     deliver(1, "a");
