@@ -129,6 +129,7 @@ public final class Driver {
               .topics()
               .createGroup(
                   topic, group, request -> configure(command, request.getSettingsBuilder()));
+      case "send_unread" -> sendUnread(client.producer(topic).build(), command);
       case "consume" -> consume(client, command);
       case "observe" -> observe(client, command);
       case "kv_watch" -> watch(client.keyValue(topic), command);
@@ -313,6 +314,15 @@ public final class Driver {
             topic + " " + ack,
             key -> client.producer(topic).ack(ack).compression(PublishCompression.GZIP).build());
     return timeout == null ? producer.publish(event) : producer.publishWithin(event, timeout);
+  }
+
+  private static void sendUnread(WeftProducer producer, Json command) {
+    command.children("events").forEach(event -> producer.publish(Codec.event(event)));
+    if (command.text("mode").equals("flush")) {
+      producer.flush().join();
+    } else {
+      producer.close();
+    }
   }
 
   private void consume(WeftClient client, Json command) {

@@ -37,6 +37,7 @@ final class CompletionTask implements Runnable {
     try {
       for (; next < events.size(); next++) {
         PendingEvent pending = events.get(next);
+        EventLoop.cancel(pending.timer);
         if (pending.error == null) {
           pending.future.complete(pending.receipt);
         } else {

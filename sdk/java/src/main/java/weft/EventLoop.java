@@ -114,11 +114,16 @@ final class EventLoop implements Executor {
   /** Fails a future of the application with DEADLINE unless it is done in time, and returns it. */
   <T> CompletableFuture<T> withDeadline(
       CompletableFuture<T> exposed, long timeoutMs, String problem) {
-    Runnable fail =
-        () -> exposed.completeExceptionally(Errors.deadline(RetryClass.IF_IDEMPOTENT, problem));
-    Future<?> timer = after(timeoutMs, () -> callbacks.execute(fail));
+    Future<?> timer = failAfter(exposed, timeoutMs, problem);
     exposed.whenComplete((value, error) -> timer.cancel(false));
     return exposed;
+  }
+
+  /** Like {@link #withDeadline}, but returns the timer, and attaches no stage to the future. */
+  Future<?> failAfter(CompletableFuture<?> exposed, long timeoutMs, String problem) {
+    Runnable fail =
+        () -> exposed.completeExceptionally(Errors.deadline(RetryClass.IF_IDEMPOTENT, problem));
+    return after(timeoutMs, () -> callbacks.execute(fail));
   }
 
   static void cancel(Future<?> timer) {

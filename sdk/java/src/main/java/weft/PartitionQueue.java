@@ -221,7 +221,7 @@ final class PartitionQueue {
       for (int index = 0; !batch.isResolved && index < batch.events.size(); index++) {
         PendingEvent pending = batch.events.get(index);
         if (pending.producer == producer) {
-          batch.events.set(index, new PendingEvent(pending.event, pending.condition));
+          batch.events.set(index, new PendingEvent(pending.event, pending.condition, null));
           pending.error = unknown;
           failed.add(pending);
         }

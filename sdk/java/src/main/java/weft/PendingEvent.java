@@ -1,6 +1,7 @@
 package weft;
 
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import weft.v1.Condition;
 import weft.v1.Event;
 
@@ -15,7 +16,10 @@ final class PendingEvent {
   final Condition condition;
 
   final int bytes;
-  final CompletableFuture<PublishReceipt> future = new ReceiptFuture<>();
+  final CompletableFuture<PublishReceipt> future;
+
+  /** Fails the future at the timeout of its publish, if it has one. */
+  Future<?> timer;
 
   /** Null if nobody waits for the result any more. */
   WeftProducer producer;
@@ -24,10 +28,11 @@ final class PendingEvent {
   PublishReceipt receipt;
   WeftException error;
 
-  PendingEvent(Event event, Condition condition) {
+  PendingEvent(Event event, Condition condition, UnreadFailures failures) {
     this.event = event;
     this.condition = condition;
     bytes = event.getSerializedSize();
+    future = new ReceiptFuture<>(failures);
   }
 
   /** Returns the share of the buffer. An event that exceeds the buffer takes all of it. */

@@ -62,6 +62,9 @@ public final class WeftClient implements AutoCloseable {
   private CompletableFuture<Void> closed;
   private boolean isClosed;
 
+  /** The producers that were open when the client closed. */
+  private volatile List<WeftProducer> lastProducers = List.of();
+
   private WeftClient(ClientSettings settings) {
     connections = new ConnectionManager(settings);
   }
@@ -136,9 +139,9 @@ public final class WeftClient implements AutoCloseable {
     return producer.publish(event, condition, timeout);
   }
 
-  /** Returns a future that completes when all earlier events have a receipt or an error. */
+  /** Flushes all producers; see {@link WeftProducer#flush}. */
   public CompletableFuture<Void> flush() {
-    return all(producers, WeftProducer::flush);
+    return UnreadFailures.flush(List.copyOf(producers), connections.loop);
   }
 
   /** Like {@link #flush}, but the future fails with {@code DEADLINE} after a timeout. */
@@ -316,6 +319,9 @@ public final class WeftClient implements AutoCloseable {
   /**
    * Deregisters instances, closes consumers and observers, flushes producers and disconnects. If a
    * handler calls this method, it returns at once, and closing continues in the background.
+   *
+   * @throws WeftException once closed, the error of a publish whose future the application has
+   *     ignored
    */
   @Override
   public void close() {
@@ -347,6 +353,7 @@ public final class WeftClient implements AutoCloseable {
       keepAlive.start();
     } else {
       await.accept(done);
+      UnreadFailures.throwAny(lastProducers);
     }
   }
 
@@ -359,6 +366,7 @@ public final class WeftClient implements AutoCloseable {
                 isClosed = true;
               }
               locks.forEach(KeyLock::end);
+              lastProducers = List.copyOf(producers);
               return CompletableFuture.allOf(
                   closeSubscribers(closer, timeout),
                   all(producers, producer -> producer.closeAsync(timeout)));

@@ -40,6 +40,8 @@ public final class WeftProducer implements AutoCloseable {
     }
   }
 
+  final UnreadFailures failures = new UnreadFailures();
+
   private final WeftClient client;
   private final EventLoop loop;
   private final ProducerSettings settings;
@@ -69,6 +71,9 @@ public final class WeftProducer implements AutoCloseable {
    * event may have been stored. If access is revoked, events in flight fail with the access error
    * and may also have been stored. Cancelling the future does not withdraw the event. Its callbacks
    * run on a pool of the client, and delay the other receipts of the same response.
+   *
+   * <p>If the application neither waits for a failed future nor attaches a stage to it, the next
+   * {@link #flush} or {@link #close} reports the failure.
    */
   public CompletableFuture<PublishReceipt> publish(WeftEvent event) {
     return publish(event, null, null);
@@ -91,7 +96,7 @@ public final class WeftProducer implements AutoCloseable {
     if (isClosing) {
       return reject(Errors.closed("producer"));
     }
-    PendingEvent pending = new PendingEvent(Tracing.inject(event.proto()), condition);
+    PendingEvent pending = new PendingEvent(Tracing.inject(event.proto()), condition, failures);
     try {
       if (!reserve(pending.cost(settings.bufferBytes()), deadline)) {
         return reject(Errors.deadline(RetryClass.SAME, "the producer's buffer had no space"));
@@ -100,27 +105,31 @@ public final class WeftProducer implements AutoCloseable {
       return reject(Errors.interrupted(RetryClass.SAME));
     }
 
+    if (deadline != null) {
+      long remainingMs = deadline.timeRemaining(TimeUnit.MILLISECONDS);
+      pending.timer =
+          loop.failAfter(pending.future, remainingMs, "the event may be stored, but had no receipt");
+    }
     inbox.add(pending);
     if (!isDrainScheduled.get() && isDrainScheduled.compareAndSet(false, true)) {
       loop.execute(this::drainInbox);
     }
-    if (deadline == null) {
-      return pending.future;
-    }
-    long remainingMs = deadline.timeRemaining(TimeUnit.MILLISECONDS);
-    return loop.withDeadline(
-        pending.future, remainingMs, "the event may be stored, but had no receipt");
+    return pending.future;
   }
 
   private CompletableFuture<PublishReceipt> reject(WeftException error) {
     settings.metrics().countSent(1, error);
-    return CompletableFuture.failedFuture(error);
+    CompletableFuture<PublishReceipt> future = new ReceiptFuture<>(failures);
+    future.completeExceptionally(error);
+    return future;
   }
 
-  /** Returns a future that completes when all earlier events have a receipt or an error. */
+  /**
+   * Returns a future that completes when all earlier events have a receipt or an error. It fails
+   * with the error of a publish since the last flush whose own future the application has ignored.
+   */
   public CompletableFuture<Void> flush() {
-    CompletionTask.detachCurrent();
-    return loop.expose(flushOnLoop());
+    return UnreadFailures.flush(List.of(this), loop);
   }
 
   /** Like {@link #flush}, but the future fails with {@code DEADLINE} after a timeout. */
@@ -128,11 +137,16 @@ public final class WeftProducer implements AutoCloseable {
     return loop.withDeadline(flush(), Errors.timeoutMs(timeout), "flushing did not finish");
   }
 
-  /** Waits up to the client's close timeout for pending events, and fails those that remain. */
+  /**
+   * Waits up to the client's close timeout for pending events, and fails those that remain.
+   *
+   * @throws WeftException the error of a publish whose future the application has ignored
+   */
   @Override
   public void close() {
     CompletionTask.detachCurrent();
     closeAsync(CloseTimeout.perWait(client.connections)).join();
+    UnreadFailures.throwAny(List.of(this));
   }
 
   /**
@@ -144,6 +158,7 @@ public final class WeftProducer implements AutoCloseable {
     CompletionTask.detachCurrent();
     CloseTimeout limit = CloseTimeout.total(loop, timeout);
     limit.await(closeAsync(limit));
+    UnreadFailures.throwAny(List.of(this));
   }
 
   CompletableFuture<Void> closeAsync(CloseTimeout timeout) {
@@ -190,7 +205,7 @@ public final class WeftProducer implements AutoCloseable {
     return isReserved.get();
   }
 
-  private CompletableFuture<Void> flushOnLoop() {
+  CompletableFuture<Void> flushOnLoop() {
     return CompletableFuture.supplyAsync(this::endFlushGroup, loop).thenCompose(flush -> flush);
   }
 

@@ -11,6 +11,7 @@ import java.time.Duration;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import org.junit.AfterClass;
 import org.junit.BeforeClass;
 import org.junit.Rule;
@@ -161,6 +162,31 @@ public class DevClusterTest {
     Group group =
         client.topics().createGroup("limited", "billing", request -> request.setSettings(limits));
     assertEquals(4, group.getSettings().getMaxConcurrent());
+  }
+
+  @Test
+  public void flushAndCloseReportAnIgnoredFailureOnce() {
+    WeftEvent event = WeftEvent.of("", "");
+    WeftProducer producer = client.producer("missing").build();
+    CompletableFuture<PublishReceipt> joined = producer.publish(event);
+    while (!joined.isDone()) {
+      Thread.yield();
+    }
+    failure(joined);
+    producer.publish(event).exceptionally(error -> null);
+    producer.flush().join();
+
+    producer.publishWithin(event, Duration.ofMinutes(1));
+    assertEquals(Code.UNKNOWN_TOPIC, failure(producer.flush()).code());
+    producer.flush().join();
+    producer.publish(event);
+    assertEquals(Code.UNKNOWN_TOPIC, assertThrows(WeftException.class, producer::close).code());
+    producer.close();
+
+    WeftClient other = cluster.connect();
+    other.publish("missing", event);
+    assertEquals(Code.UNKNOWN_TOPIC, assertThrows(WeftException.class, other::close).code());
+    assertEquals(ConnectionState.CLOSED, other.state());
   }
 
   @Test

@@ -25,7 +25,7 @@ public class PartitionQueueTest {
   private PartitionQueue queue = new PartitionQueue(0, 20);
 
   private PendingEvent add(Event.Builder event, long nowMs) {
-    PendingEvent pending = new PendingEvent(event.build(), null);
+    PendingEvent pending = new PendingEvent(event.build(), null, null);
     queue.add(pending, nowMs);
     return pending;
   }

@@ -269,7 +269,7 @@ public class ProducerTest {
       Thread.sleep(5);
     }
     assertEquals(10, accepted.get());
-    impatient.close();
+    assertThrows(WeftException.class, impatient::close);
     publisher.join();
   }
 
