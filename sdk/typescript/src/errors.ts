@@ -138,10 +138,6 @@ export function fromStatus(status: StatusObject): WeftError {
             retryAfterMs: Number(trailer("weft-retry-after-ms")) || undefined,
         });
     }
-    // This is how grpc-js words the HTTP/2 error with which a TLS port refuses plain text.
-    if (status.details === "Protocol not secure enough") {
-        return new WeftError("PERMISSION_DENIED", "the node requires TLS; use https://, the tls option or WEFT_TLS_CA");
-    }
     const final = FINAL_STATUSES[status.code];
     if (final) return new WeftError(final, status.details);
     if (status.code === GrpcStatus.DEADLINE_EXCEEDED) {

@@ -14,6 +14,9 @@ const PORT_ATTEMPTS = 10;
 const OUTPUT_LENGTH_MAX = 64 * 1024;
 const STOP_MS = 10_000;
 
+/** `weft dev` has exited before it was ready. */
+class ExitError extends WeftError {}
+
 /** Options of {@link startDevCluster}. */
 export interface DevClusterOptions {
     /** 1 to 9. Defaults to 1. */
@@ -55,8 +58,8 @@ export async function startDevCluster(options: DevClusterOptions = {}): Promise<
             // The range is below the ephemeral ports, which outgoing connections could take at any time.
             return await startAt(randomInt(100, 320) * 100 + randomInt(10), options);
         } catch (error) {
-            const isPortTaken = error instanceof WeftError && /in use|other ports/i.test(error.message);
-            if (!isPortTaken || attempt === PORT_ATTEMPTS) throw error;
+            // Another process may have taken a port.
+            if (!(error instanceof ExitError) || attempt === PORT_ATTEMPTS) throw error;
         }
     }
 }
@@ -101,8 +104,9 @@ async function startAt(port: number, options: DevClusterOptions): Promise<DevClu
     };
     await waitAtMost(options.timeoutMs ?? 60_000, started.promise);
     if (!isRunning) {
+        const Failure = child.exitCode === null ? WeftError : ExitError;
         await stop();
-        throw new WeftError("NOT_READY", `weft dev did not start: ${output.trim() || "no output"}`);
+        throw new Failure("NOT_READY", `weft dev did not start: ${output.trim() || "no output"}`);
     }
 
     const servers = Array.from({ length: nodes }, (_, index) => `127.0.0.1:${port + 10 * index}`);

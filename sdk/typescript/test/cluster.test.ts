@@ -80,7 +80,7 @@ test("a PEM file may have a byte order mark and CRLF, but must be UTF-8", async 
     const directory = mkdtempSync(join(tmpdir(), "weft-pem-"));
     context.after(() => rmSync(directory, { recursive: true }));
     const ca = join(directory, "ca.pem");
-    const text = `\ufeff${readFileSync(cluster.options.tls?.ca as string, "utf8").replaceAll("\n", "\r\n")}`;
+    const text = `\ufeff${readFileSync(cluster.tlsCa ?? "", "utf8").replaceAll("\n", "\r\n")}`;
     writeFileSync(ca, text);
     await (await cluster.connect({ tls: { ca } })).close();
     writeFileSync(ca, text, "utf16le");

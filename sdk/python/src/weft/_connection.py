@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from ._arguments import positive
 from ._config import Config, parse_address
 from ._connection_state import StateReporter
-from ._errors import ACCESS_ERRORS, ErrorCode, RedirectError, Retry, WeftError, closed, unreachable
+from ._errors import ACCESS_ERRORS, ErrorCode, ProxyRejectionError, RedirectError, Retry, WeftError, closed, unreachable
 from ._metrics import ClientMetrics
 from ._node import Node, Response, Stream
 from ._tasks import Signal, backoff, log, spawn, wait_for
@@ -143,8 +143,7 @@ class Connection:
 
     def report(self, node: Node, error: WeftError) -> None:
         """Leaves a node that has rejected a call because it is shutting down, or a connection that a proxy rejects."""
-        # nginx completes the handshake with an expired certificate, and then responds to every request with 400.
-        is_rejected = error.code is ErrorCode.UNREACHABLE and error.message.endswith("HTTP status 400")
+        is_rejected = isinstance(error, ProxyRejectionError)
         if (error.code is ErrorCode.NOT_READY or is_rejected) and node is self.node and self._member_stream:
             self.node = None
             self._member_stream.call.end(error)

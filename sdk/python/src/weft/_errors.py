@@ -126,6 +126,10 @@ class RedirectError(WeftError):
     addresses: list[str]
 
 
+class ProxyRejectionError(WeftError):
+    """A proxy responded with HTTP status 400, as nginx does to every request after an expired client certificate."""
+
+
 def from_status(status: grpc.StatusCode, details: str | None, trailers: Mapping[str, str]) -> WeftError:
     message = details or status.name
     if "weft-code" not in trailers:

@@ -24,11 +24,12 @@ const REMEMBERED_WARNINGS_MAX = 1000;
 const TLS_FAILURE = /certificate|SSL routines|ERR_TLS|ERR_SSL|tlsv1/i;
 /** grpc-js gives no reason if a proxy rejects a connection or is unreachable. */
 const PROXY_FAILURE = /Last error: undefined/;
-const OTHER_ZONE = "the client is returning to its zone";
 
 /** How the use of one endpoint ended. */
 interface Attempt {
     wasConnected: boolean;
+    /** The client has left the node to return to its own zone. */
+    isOtherZone?: boolean;
     error: WeftError;
 }
 
@@ -157,8 +158,9 @@ export class Connection {
             });
             for (const endpoint of shuffled(endpoints, ({ ip }) => ip === failed?.ip)) {
                 if (this.failure) return undefined;
-                const { wasConnected, error } = await this.hold(endpoint, connectTicks).catch(failedAttempt);
-                if (!wasConnected && error.message.includes(OTHER_ZONE)) return this.tryCandidates(connectTicks);
+                const attempt = await this.hold(endpoint, connectTicks).catch(failedAttempt);
+                const { wasConnected, error } = attempt;
+                if (!wasConnected && attempt.isOtherZone) return this.tryCandidates(connectTicks);
                 errors.push(this.explain(address, error));
                 if (!wasConnected) continue;
                 this.lastFailed = endpoint;
@@ -195,6 +197,7 @@ export class Connection {
         this.channels.add(node);
         let phase = "waiting" as "waiting" | "checking" | "connected" | "ended";
         let ticksLeft = connectTicks;
+        let isOtherZone = false;
 
         const onRedirect = this.settings.ignoreRedirects ? pb.OnRedirect.STAY : pb.OnRedirect.FOLLOW;
         const request = create(pb.WatchMembersRequestSchema, { heartbeatMs: HEARTBEAT_MS, onRedirect });
@@ -203,7 +206,8 @@ export class Connection {
             const response = fromBinary(pb.WatchMembersResponseSchema, message);
             ticksLeft = SILENT_TICKS_MAX;
             if (!response.heartbeat) this.learn(response.members);
-            if (this.zone.shouldLeave(address)) throw connectionLost(OTHER_ZONE);
+            isOtherZone = this.zone.shouldLeave(address);
+            if (isOtherZone) throw connectionLost("the client is returning to its zone");
             if (phase !== "waiting") return;
             phase = "checking";
             void checkRelease(node, connectTicks * TICK_MS).then((rejection) => {
@@ -227,7 +231,7 @@ export class Connection {
         this.disconnect(error);
         const mayFinishCalls = wasConnected && ticksLeft > 0 && (isStaleToken(error) || !isAccessError(error));
         void this.retire(node, error, mayFinishCalls);
-        return { wasConnected, error };
+        return { wasConnected, isOtherZone, error };
     }
 
     /** Closes a replaced channel once no consumer on it has a live node, which can differ behind a proxy. */

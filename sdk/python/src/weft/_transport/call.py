@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 import grpc
 
-from .._errors import ErrorCode, WeftError, from_status, unreachable
+from .._errors import ErrorCode, ProxyRejectionError, WeftError, from_status, unreachable
 from .._tasks import Signal
 
 MESSAGE_BYTES_MAX = 64 << 20
@@ -124,7 +124,8 @@ class Call:
             self.end(None if status is grpc.StatusCode.OK else from_status(status, message, headers))
         elif (code := headers.get(":status", "200")) != "200":
             status = _HTTP_STATUSES.get(code, grpc.StatusCode.UNAVAILABLE)
-            self.end(from_status(status, f"the server responded with HTTP status {code}", {}))
+            error = from_status(status, f"the server responded with HTTP status {code}", {})
+            self.end(ProxyRejectionError(*error.args) if code == "400" else error)
         elif not headers.get("content-type", "").startswith("application/grpc"):
             self.end(unreachable("the server's response is not gRPC"))
 
