@@ -22,7 +22,8 @@ type Consumer struct {
 	config        *consumerConfig
 	subscriptions []*subscription
 	streams       sync.WaitGroup
-	// cancel ends the streams at once.
+	// cancel ends ctx, and so the streams, at once.
+	ctx      context.Context
 	cancel   context.CancelFunc
 	shutdown shutdownOnce
 	// available wakes one caller of next. stopped is closed when no more deliveries are handed out.
@@ -68,10 +69,9 @@ func (c *Client) NewConsumer(ctx context.Context, topic, group string, options .
 		return nil, err
 	}
 	consumer := newConsumer(c, group, config)
-	streamCtx, cancel := context.WithCancel(c.ctx)
-	consumer.cancel = cancel
+	consumer.ctx, consumer.cancel = context.WithCancel(c.ctx)
 	for _, subscription := range consumer.subscriptions {
-		consumer.streams.Go(func() { subscription.run(streamCtx) })
+		consumer.streams.Go(func() { subscription.run(consumer.ctx) })
 	}
 	if !c.track(closeFirst, consumer) {
 		consumer.stop(closedError("client"))
@@ -331,6 +331,8 @@ func (c *Consumer) awaitHandlers(ctx context.Context) int {
 		running := c.handlers
 		c.mu.Unlock()
 		if running == 0 {
+			// Another caller may be waiting too.
+			notify(c.handlersIdle)
 			return 0
 		}
 		select {

@@ -24,6 +24,8 @@ type Handler func(ctx context.Context, delivery *Delivery) error
 
 // Consume joins a consumer group and runs handler for each event, until ctx ends or the client is closed. It then lets
 // running handlers finish and returns nil. See [Consumer] for the errors that end it earlier.
+//
+// When ctx ends, such as at SIGTERM, only a timeout set with [WithCloseTimeout] limits the wait for handlers.
 func (c *Client) Consume(ctx context.Context, topic, group string, handler Handler, options ...ConsumerOption) error {
 	return c.consume(ctx, topic, group, options, func(consumer *Consumer) error { return consumer.Handle(ctx, handler) })
 }
@@ -87,6 +89,7 @@ func (c *Consumer) runHandlers(ctx context.Context, batchSize int, loop handlerL
 	}
 	select {
 	case <-ctx.Done():
+		c.finishJobs()
 	case <-c.stopped:
 	}
 	err := c.Close()
@@ -94,6 +97,14 @@ func (c *Consumer) runHandlers(ctx context.Context, batchSize int, loop handlerL
 		return c.stopReason
 	}
 	return err
+}
+
+// finishJobs waits for the running handlers, unless the application has set a close timeout or closes the consumer.
+func (c *Consumer) finishJobs() {
+	if !c.client.config.hasCloseTimeout {
+		c.stop(closedError("consumer"))
+		c.awaitHandlers(c.ctx)
+	}
 }
 
 // work runs handlers one after another until the consumer stops.

@@ -188,3 +188,29 @@ func TestWarnsOfHandlersThatClosingCancels(t *testing.T) {
 		t.Fatalf("got %v, and the log %q", err, logged.String())
 	}
 }
+
+func TestOnlyAnExplicitCloseTimeoutCancelsAJobWhenTheContextEnds(t *testing.T) {
+	for _, isExplicit := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newWorker(t)
+			config := s.consumer.client.config
+			config.closeTimeout, config.hasCloseTimeout = 10*time.Second, isExplicit
+			s.consumer.ctx, s.consumer.cancel = context.WithCancel(t.Context())
+			s.deliver("a", 1, 7, 1)
+			ctx, stop := context.WithCancel(t.Context())
+			isCancelled := false
+			_ = s.consumer.Handle(ctx, func(job context.Context, _ *Delivery) error {
+				stop()
+				select {
+				case <-job.Done():
+					isCancelled = true
+				case <-time.After(time.Minute):
+				}
+				return nil
+			})
+			if isCancelled != isExplicit {
+				t.Errorf("with an explicit timeout %t, the job was cancelled: %t", isExplicit, isCancelled)
+			}
+		})
+	}
+}

@@ -32,6 +32,7 @@ type clientConfig struct {
 	keyFile          string
 	requestTimeout   time.Duration
 	closeTimeout     time.Duration
+	hasCloseTimeout  bool
 	logger           *slog.Logger
 	propagator       Propagator
 	dialOptions      []grpc.DialOption
@@ -102,9 +103,9 @@ func WithRequestTimeout(timeout time.Duration) Option {
 }
 
 // WithCloseTimeout bounds each wait of a graceful close: for running handlers, for acks and for receipts. Defaults to
-// 10 seconds.
+// 10 seconds, but the default does not apply to handlers when the context of [Client.Consume] ends.
 func WithCloseTimeout(timeout time.Duration) Option {
-	return func(c *clientConfig) { c.closeTimeout = timeout }
+	return func(c *clientConfig) { c.closeTimeout, c.hasCloseTimeout = timeout, true }
 }
 
 // WithLogger sets the logger for failovers, retries and failed handlers. Defaults to [slog.Default].
