@@ -217,10 +217,10 @@ class Http2Connection(asyncio.Protocol):
         if not flags & END_HEADERS:
             return
         # The block of a cancelled call also changes the decoder's table.
-        headers = self._decoder.decode(bytes(self._header_block))
+        headers = self._decoder.decode(bytes(self._header_block), raw=True)
         if not call:
             return
-        call.on_headers({header[0]: header[1] for header in headers})
+        call.on_headers({name.decode("latin-1"): value.decode(errors="replace") for name, value in headers})
         if self._header_flags & END_STREAM:
             error = unreachable("the call ended without a status")
             if call.has_sent_end:
