@@ -137,12 +137,12 @@ func TestKeyWaitsForItsCancelledHandler(t *testing.T) {
 
 func TestExtendsWaitingAndRunningDeliveries(t *testing.T) {
 	s := newScriptedConsumer(t)
-	s.setAckDeadline(3000)
+	s.setAckDeadline(1500)
 	s.framesAfter(0)
 	s.deliver("a", 1, 7, 1)
 	s.deliver("b", 2, 7, 1)
 	s.start(1)
-	wantLen(t, s.framesAfter(900*time.Millisecond), 0)
+	wantLen(t, s.framesAfter(400*time.Millisecond), 0)
 	if extended := wantLen(t, s.framesAfter(100*time.Millisecond), 1)[0].GetExtend().Ranges[0]; extended.First != 1 || extended.Last != 2 {
 		t.Fatalf("got %v", extended)
 	}
@@ -157,11 +157,18 @@ func TestLeavingConfirmsAcksAndReleasesWaitingDeliveries(t *testing.T) {
 	s.deliver("b", 2, 7, 1)
 	s.consumer.finish(s.start(1))
 	s.leave()
-	ack := wantLen(t, s.framesAfter(0), 1)[0].GetAck()
-	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: ack.RequestId}, s.now)
-	frames, _, last := s.nextFrames(s.now)
-	if nack := wantLen(t, frames, 1)[0].GetNack(); !last || !nack.Release || nack.Ranges[0].First != 2 {
-		t.Fatalf("got %v, last: %v", nack, last)
+	frames := wantLen(t, s.framesAfter(0), 2)
+	wantRelease(t, frames[1], 2)
+	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: frames[0].GetAck().RequestId}, s.now)
+	if _, _, last := s.nextFrames(s.now); !last {
+		t.Fatal("the stream stays open")
+	}
+}
+
+func wantRelease(t *testing.T, frame *weftv1.SubscribeRequest, offset uint64) {
+	t.Helper()
+	if nack := frame.GetNack(); !nack.GetRelease() || nack.Ranges[0].First != offset {
+		t.Fatalf("got %v; want the release of offset %d", frame, offset)
 	}
 }
 
@@ -178,13 +185,13 @@ func (s *scriptedConsumer) sleep(pause time.Duration) (nacks []*weftv1.NackFrame
 
 func TestWaitingDoesNotCountTowardsTheExtensionLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScriptedConsumer(t, WithMaxExtension(time.Second))
+		s := newScriptedConsumer(t, WithMaxExtension(250*time.Millisecond))
 		for offset := range uint64(5) {
 			s.deliver("", offset, 7, 1)
 		}
 		for offset := range uint64(4) {
 			running := s.start(offset)
-			wantLen(t, s.sleep(900*time.Millisecond), 0)
+			wantLen(t, s.sleep(200*time.Millisecond), 0)
 			if err := running.Ack(); err != nil {
 				t.Fatal(err)
 			}
@@ -195,7 +202,7 @@ func TestWaitingDoesNotCountTowardsTheExtensionLimit(t *testing.T) {
 	})
 }
 
-func TestPauseReleasesWaitingDeliveriesAfterTheRunningOne(t *testing.T) {
+func TestPauseReleasesWaitingDeliveriesAndKeepsTheRunningOne(t *testing.T) {
 	s := newScriptedConsumer(t)
 	s.deliver("a", 1, 7, 1)
 	s.deliver("b", 2, 7, 1)
@@ -204,14 +211,13 @@ func TestPauseReleasesWaitingDeliveriesAfterTheRunningOne(t *testing.T) {
 	if started := s.consumer.takeWaiting(); started != nil {
 		t.Fatalf("started %+v", started)
 	}
-	wantLen(t, s.framesAfter(0), 0)
+	wantRelease(t, wantLen(t, s.framesAfter(0), 1)[0], 2)
 
 	s.consumer.finish(running)
 	ack := wantLen(t, s.framesAfter(0), 1)[0].GetAck()
 	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: ack.RequestId}, s.now)
-	frames, _, last := s.nextFrames(s.now)
-	if nack := wantLen(t, frames, 1)[0].GetNack(); !last || !nack.Release || nack.Ranges[0].First != 2 {
-		t.Fatalf("got %v, last: %v", nack, last)
+	if _, _, last := s.nextFrames(s.now); !last {
+		t.Fatal("the stream stays open")
 	}
 	s.consumer.Resume()
 	s.deliver("b", 2, 7, 1)

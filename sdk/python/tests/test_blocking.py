@@ -164,7 +164,8 @@ def test_handler_that_does_not_run_acks_nothing(client):
 def test_failure_of_a_discarded_send_is_logged_once(client, caplog):
     for _ in range(3):
         client.send("missing", "one")
-    client.flush()
+    with pytest.raises(weft.WeftError, match="UNKNOWN_TOPIC"):
+        client.flush()
     assert caplog.text.count("sending to 'missing' has failed: UNKNOWN_TOPIC") == 1
 
 

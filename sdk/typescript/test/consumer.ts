@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { test } from "node:test";
+import { test, type TestContext } from "node:test";
 
 import { type Delivery, jsonSerializer } from "weft-mesh-sdk";
 import * as pb from "weft-mesh-sdk/proto";
@@ -8,6 +8,12 @@ import * as pb from "weft-mesh-sdk/proto";
 import { Deferred } from "#internal/async";
 
 import { acceptSubscriber, controlledHandler, FakeNode } from "./fake-node.js";
+
+/** Keeps a slow machine from releasing the deliveries that wait. */
+function freezeClock(context: TestContext): void {
+    const now = performance.now();
+    context.mock.method(performance, "now", () => now);
+}
 
 test("throwing nacks with the error's type and location, and returning acks", async (context) => {
     const node = await FakeNode.start(context);
@@ -32,6 +38,7 @@ for (const [cause, newer] of Object.entries({
     test(`a newer ${cause} cancels the handler, and its key waits until it has returned`, async (context) => {
         const node = await FakeNode.start(context);
         const client = await node.connect(context);
+        freezeClock(context);
         const { handler, next } = controlledHandler();
         void client.consume("orders", { group: "billing", concurrency: 4 }, handler);
         const stream = await acceptSubscriber(node);
@@ -56,6 +63,7 @@ for (const [cause, newer] of Object.entries({
 test("new settings extend all deliveries, and closing finishes the handler and releases the rest", async (context) => {
     const node = await FakeNode.start(context);
     const client = await node.connect(context);
+    freezeClock(context);
     const { handler, next } = controlledHandler();
     const consumer = client.consume("orders", { group: "billing" });
     const done = consumer.run(handler);
@@ -66,8 +74,9 @@ test("new settings extend all deliveries, and closing finishes the handler and r
     assert.equal(await stream.read(), "extend 0-2@1.1");
 
     void consumer.close({ timeoutMs: 600_000 });
+    assert.equal(await stream.read(), "release 1-2@1.1");
     running.finish();
-    assert.deepEqual([await stream.read(), await stream.read()], ["ack 0-0@1.1", "release 1-2@1.1"]);
+    assert.equal(await stream.read(), "ack 0-0@1.1");
     await done;
 });
 
@@ -86,7 +95,7 @@ test("a delivery becomes stale when it has been extended for too long", async (c
     await client.close();
 });
 
-test("with a fixed window, a waiting delivery is extended, and released after 10 seconds", async (context) => {
+test("a waiting delivery is extended, and released after a second", async (context) => {
     const node = await FakeNode.start(context);
     const client = await node.connect(context);
     let now = performance.now();
@@ -97,14 +106,14 @@ test("with a fixed window, a waiting delivery is extended, and released after 10
     const extend = () => stream.call.write({ frame: { case: "settings", value: { group: { ackDeadlineMs: 1e6 } } } });
     stream.deliver(["a", "b", "c"]);
     const first = await next();
-    now += 900;
+    now += 90;
     first.finish();
     const second = await next();
     assert.equal(await stream.read(), "ack 0-0@1.1");
-    now += 900;
+    now += 90;
     extend();
     assert.equal(await stream.read(), "extend 1-2@1.1");
-    now += 8200;
+    now += 900;
     extend();
     assert.deepEqual([await stream.read(), await stream.read()], ["extend 1-2@1.1", "release 2-2@1.1"]);
     second.finish();
@@ -118,7 +127,7 @@ test("an ack reaches the node before the next handler blocks the event loop", as
     let calls = 0;
     void client.consume("orders", { group: "billing" }, () => {
         calls++;
-        now += 1000;
+        now += 300;
     });
     const stream = await acceptSubscriber(node);
     stream.deliver(["a", "b", "c"]);

@@ -57,8 +57,10 @@ public class OutputAcksTest {
   }
 
   private CompletableFuture<Void> ackWithOutput() {
+    ConsumerBuilder builder = client.consumer("orders", "billing");
+    builder.waitNanosMax = Duration.ofHours(1).toNanos();
     CompletableFuture<EventStream<ReceivedEvent>> opening =
-        CompletableFuture.supplyAsync(() -> client.consumer("orders", "billing").open());
+        CompletableFuture.supplyAsync(builder::open);
     accept();
     deliveries = opening.join();
     SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
