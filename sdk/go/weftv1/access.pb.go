@@ -37,10 +37,9 @@ const (
 	// Create, change and delete topics, schemas and handlers. In a role that covers all namespaces and names no topics or
 	// services, it also permits managing nodes, shards and access control.
 	Permission_PERMISSION_ADMIN Permission = 5
-	// Stream summaries of a service's calls. Requires feature level 3.
+	// Stream summaries of a service's calls.
 	Permission_PERMISSION_TAP Permission = 6
 	// Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
-	// Requires feature level 5.
 	Permission_PERMISSION_SERVE Permission = 7
 )
 
@@ -158,11 +157,10 @@ type Role struct {
 	// Service patterns, matched against the registered service name.
 	Services []string `protobuf:"bytes,5,rep,name=services,proto3" json:"services,omitempty"`
 	// Limits the `call` permission to these methods; empty permits all. For gRPC and Thrift, a method name such as "Get" or
-	// "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart". Requires feature
-	// level 3.
+	// "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart".
 	Methods []string `protobuf:"bytes,6,rep,name=methods,proto3" json:"methods,omitempty"`
 	// A trial role grants nothing. Nodes record the permitted requests of its holders that their trial roles alone would
-	// not allow, and `Traffic.ListTrialDenials` returns them. Requires feature level 6.
+	// not allow, and `Traffic.ListTrialDenials` returns them.
 	Trial         bool `protobuf:"varint,7,opt,name=trial,proto3" json:"trial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1426,7 +1424,7 @@ type SavedUser struct {
 	// At least one, in the order of their mechanisms.
 	Credentials []*ScramCredential `protobuf:"bytes,4,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	// The credentials were set one at a time, as Kafka's tools do. Otherwise they are one password, so changing or removing
-	// one of them removes the other. Requires feature level 6.
+	// one of them removes the other.
 	HasSeparatePasswords bool `protobuf:"varint,5,opt,name=has_separate_passwords,json=hasSeparatePasswords,proto3" json:"has_separate_passwords,omitempty"`
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache

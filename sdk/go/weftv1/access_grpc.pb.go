@@ -67,7 +67,7 @@ type AccessClient interface {
 	// token is rejected unless `last` is set.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
 	// Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
-	// the password. Open connections stay open. Requires feature level 5.
+	// the password. Open connections stay open.
 	SetUser(ctx context.Context, in *SetUserRequest, opts ...grpc.CallOption) (*User, error)
 	// Lists users, sorted by name.
 	ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error)
@@ -76,7 +76,7 @@ type AccessClient interface {
 	// Returns the users with their derived keys, for a backup.
 	ExportUsers(ctx context.Context, in *ExportUsersRequest, opts ...grpc.CallOption) (*SavedUsers, error)
 	// Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
-	// deleted or whose name exists. Requires feature level 5.
+	// deleted or whose name exists.
 	RestoreUsers(ctx context.Context, in *SavedUsers, opts ...grpc.CallOption) (*RestoreUsersResponse, error)
 	// Replaces a namespace's quota. A quota without any limit removes the quota.
 	SetQuota(ctx context.Context, in *Quota, opts ...grpc.CallOption) (*Quota, error)
@@ -282,7 +282,7 @@ type AccessServer interface {
 	// token is rejected unless `last` is set.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
 	// Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
-	// the password. Open connections stay open. Requires feature level 5.
+	// the password. Open connections stay open.
 	SetUser(context.Context, *SetUserRequest) (*User, error)
 	// Lists users, sorted by name.
 	ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error)
@@ -291,7 +291,7 @@ type AccessServer interface {
 	// Returns the users with their derived keys, for a backup.
 	ExportUsers(context.Context, *ExportUsersRequest) (*SavedUsers, error)
 	// Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
-	// deleted or whose name exists. Requires feature level 5.
+	// deleted or whose name exists.
 	RestoreUsers(context.Context, *SavedUsers) (*RestoreUsersResponse, error)
 	// Replaces a namespace's quota. A quota without any limit removes the quota.
 	SetQuota(context.Context, *Quota) (*Quota, error)

@@ -327,7 +327,7 @@ type RestoreTopicRequest struct {
 	FormerIds []uint32 `protobuf:"varint,5,rep,packed,name=former_ids,json=formerIds,proto3" json:"former_ids,omitempty"`
 	// The partitioner that placed the events in the backup.
 	Partitioner Partitioner `protobuf:"varint,6,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
-	// See `Topic.earlier_partitions`. Requires feature level 4.
+	// See `Topic.earlier_partitions`.
 	EarlierPartitions []uint32 `protobuf:"varint,190,rep,packed,name=earlier_partitions,json=earlierPartitions,proto3" json:"earlier_partitions,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -740,8 +740,8 @@ func (x *RestoredTicks) GetLastMs() int64 {
 }
 
 // A part of a partition's backup: at most 4,096 batches, together no larger than the largest packed batch. A chunk with
-// only a `source` stores nothing, and can be used to read the progress. From feature level 4 on, any chunk for an empty
-// partition makes it leave a gap in its offsets before the first event that is published.
+// only a `source` stores nothing, and can be used to read the progress. Any chunk for an empty partition makes it leave
+// a gap in its offsets before the first event that is published.
 type RestoreChunk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Identifies the backup of the topic. All chunks of a partition must have the same value.
@@ -759,7 +759,7 @@ type RestoreChunk struct {
 	// The retention policy that the topic will have. It determines where segments end, and deletes nothing.
 	Retention *Retention `protobuf:"bytes,6,opt,name=retention,proto3" json:"retention,omitempty"`
 	// If higher than the end of the restored events, the partition ends here, and the offsets between have no events. For
-	// the last chunk. Requires feature level 5.
+	// the last chunk.
 	EndOffset     uint64 `protobuf:"varint,7,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2542,7 +2542,7 @@ type ChangeMirrorResponse struct {
 	// After `put_topic` and `begin_history`, the topic's ID and offset floor.
 	Topic       uint32 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
 	OffsetFloor uint64 `protobuf:"varint,3,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
-	// The redirect with which the source can send its clients to this cluster. Absent below feature level 6.
+	// The redirect with which the source can send its clients to this cluster.
 	Redirect      *ClusterRedirect `protobuf:"bytes,4,opt,name=redirect,proto3" json:"redirect,omitempty"`
 	BrokerIds     *BrokerIds       `protobuf:"bytes,5,opt,name=broker_ids,json=brokerIds,proto3" json:"broker_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2857,7 +2857,7 @@ type MirrorReport struct {
 	Checkpoint *MirrorCheckpoint `protobuf:"bytes,3,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	Epoch      uint64            `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	AgeMs      uint64            `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
-	// The round that has ended in that epoch. Requires feature level 6.
+	// The round that has ended in that epoch.
 	Round         *MirrorRound `protobuf:"bytes,6,opt,name=round,proto3" json:"round,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2999,9 +2999,9 @@ type MirroredTopic struct {
 	FormerIds   []uint32         `protobuf:"varint,3,rep,packed,name=former_ids,json=formerIds,proto3" json:"former_ids,omitempty"`
 	Histories   []*OffsetHistory `protobuf:"bytes,4,rep,name=histories,proto3" json:"histories,omitempty"`
 	OffsetFloor uint64           `protobuf:"varint,5,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
-	// The topic that was copied first. A new copy takes its Kafka topic ID, from feature level 6.
+	// The topic that was copied first. A new copy takes its Kafka topic ID.
 	Origin *TopicOrigin `protobuf:"bytes,6,opt,name=origin,proto3" json:"origin,omitempty"`
-	// See `PartitionExport`. From feature level 6, a promotion continues above it.
+	// See `PartitionExport`. A promotion continues above it.
 	FirstEpoch    uint32 `protobuf:"varint,7,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3353,7 +3353,7 @@ type MirrorStep struct {
 	Bounds     *MirrorBounds `protobuf:"bytes,5,opt,name=bounds,proto3" json:"bounds,omitempty"`
 	// Discards the events that `bounds` exclude, and rejects further ones.
 	IsFinal bool `protobuf:"varint,6,opt,name=is_final,json=isFinal,proto3" json:"is_final,omitempty"`
-	// `CutSession.state` of the sessions to continue. Requires feature level 6.
+	// `CutSession.state` of the sessions to continue.
 	Sessions      [][]byte `protobuf:"bytes,7,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3653,10 +3653,10 @@ type SetWriteModeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Mode  WriteMode              `protobuf:"varint,1,opt,name=mode,proto3,enum=weft.v1.WriteMode" json:"mode,omitempty"`
 	// The switch that makes the request. While another or a later switch restricts the cluster, the request fails with
-	// FAILED_PRECONDITION. If absent, the request applies whichever switch that is. Requires feature level 6.
+	// FAILED_PRECONDITION. If absent, the request applies whichever switch that is.
 	SwitchId *SwitchId `protobuf:"bytes,2,opt,name=switch_id,json=switchId,proto3" json:"switch_id,omitempty"`
 	// Sends the cluster's clients to the standby, instead of changing the mode. Fails with FAILED_PRECONDITION unless that
-	// switch has sealed the cluster. A request that allows writes ends the redirect. Requires feature level 6.
+	// switch has sealed the cluster. A request that allows writes ends the redirect.
 	Redirect      *ClusterRedirect `protobuf:"bytes,3,opt,name=redirect,proto3" json:"redirect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -42,7 +42,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
-// these requests. They require feature level 3.
+// these requests.
 type BackupsClient interface {
 	// Returns the parts of a partition's state that subscribers cannot read. Requires permission to subscribe.
 	ExportPartition(ctx context.Context, in *ExportPartitionRequest, opts ...grpc.CallOption) (*PartitionExport, error)
@@ -70,10 +70,10 @@ type BackupsClient interface {
 	// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
 	// most 100 of each.
 	RestoreTokens(ctx context.Context, in *SavedTokens, opts ...grpc.CallOption) (*RestoreTokensResponse, error)
-	// Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
+	// Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`.
 	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error)
 	// Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
-	// them, it creates none. Requires feature level 6.
+	// them, it creates none.
 	RestoreTopics(ctx context.Context, in *RestoreTopicsRequest, opts ...grpc.CallOption) (*RestoreTopicsResponse, error)
 	// Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
 	// PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
@@ -83,10 +83,10 @@ type BackupsClient interface {
 	MirrorPartition(ctx context.Context, in *MirrorPartitionRequest, opts ...grpc.CallOption) (*RestoreProgress, error)
 	// Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent.
 	SetWriteMode(ctx context.Context, in *SetWriteModeRequest, opts ...grpc.CallOption) (*SetWriteModeResponse, error)
-	// Returns one page of the named producers. Requires feature level 6.
+	// Returns one page of the named producers.
 	ExportProducers(ctx context.Context, in *ExportProducersRequest, opts ...grpc.CallOption) (*NamedProducers, error)
 	// Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
-	// more recently is kept. Idempotent. Requires feature level 6.
+	// more recently is kept. Idempotent.
 	RestoreTransactionalIds(ctx context.Context, in *RestoreTransactionalIdsRequest, opts ...grpc.CallOption) (*RestoreTransactionalIdsResponse, error)
 }
 
@@ -263,7 +263,7 @@ func (c *backupsClient) RestoreTransactionalIds(ctx context.Context, in *Restore
 // for forward compatibility.
 //
 // The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
-// these requests. They require feature level 3.
+// these requests.
 type BackupsServer interface {
 	// Returns the parts of a partition's state that subscribers cannot read. Requires permission to subscribe.
 	ExportPartition(context.Context, *ExportPartitionRequest) (*PartitionExport, error)
@@ -291,10 +291,10 @@ type BackupsServer interface {
 	// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
 	// most 100 of each.
 	RestoreTokens(context.Context, *SavedTokens) (*RestoreTokensResponse, error)
-	// Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
+	// Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`.
 	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error)
 	// Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
-	// them, it creates none. Requires feature level 6.
+	// them, it creates none.
 	RestoreTopics(context.Context, *RestoreTopicsRequest) (*RestoreTopicsResponse, error)
 	// Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
 	// PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
@@ -304,10 +304,10 @@ type BackupsServer interface {
 	MirrorPartition(context.Context, *MirrorPartitionRequest) (*RestoreProgress, error)
 	// Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent.
 	SetWriteMode(context.Context, *SetWriteModeRequest) (*SetWriteModeResponse, error)
-	// Returns one page of the named producers. Requires feature level 6.
+	// Returns one page of the named producers.
 	ExportProducers(context.Context, *ExportProducersRequest) (*NamedProducers, error)
 	// Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
-	// more recently is kept. Idempotent. Requires feature level 6.
+	// more recently is kept. Idempotent.
 	RestoreTransactionalIds(context.Context, *RestoreTransactionalIdsRequest) (*RestoreTransactionalIdsResponse, error)
 	mustEmbedUnimplementedBackupsServer()
 }

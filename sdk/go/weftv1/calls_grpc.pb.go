@@ -31,7 +31,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
-// these requests. They require feature level 4, and a service whose policy has `durable` set.
+// these requests. They require a service whose policy has `durable` set.
 type CallsClient interface {
 	// Stores a call and returns its ID. With the same `idempotency_key` and request, returns the existing call in its
 	// current state, so the request is safe to retry. Fails with FAILED_PRECONDITION if the method has no queue.
@@ -45,7 +45,7 @@ type CallsClient interface {
 	// Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
 	ListFailedCalls(ctx context.Context, in *ListFailedCallsRequest, opts ...grpc.CallOption) (*ListFailedCallsResponse, error)
 	// Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-	// cluster administrators. Requires feature level 5.
+	// cluster administrators.
 	RedriveCall(ctx context.Context, in *RedriveCallRequest, opts ...grpc.CallOption) (*QueuedCall, error)
 }
 
@@ -112,7 +112,7 @@ func (c *callsClient) RedriveCall(ctx context.Context, in *RedriveCallRequest, o
 // for forward compatibility.
 //
 // Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
-// these requests. They require feature level 4, and a service whose policy has `durable` set.
+// these requests. They require a service whose policy has `durable` set.
 type CallsServer interface {
 	// Stores a call and returns its ID. With the same `idempotency_key` and request, returns the existing call in its
 	// current state, so the request is safe to retry. Fails with FAILED_PRECONDITION if the method has no queue.
@@ -126,7 +126,7 @@ type CallsServer interface {
 	// Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
 	ListFailedCalls(context.Context, *ListFailedCallsRequest) (*ListFailedCallsResponse, error)
 	// Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-	// cluster administrators. Requires feature level 5.
+	// cluster administrators.
 	RedriveCall(context.Context, *RedriveCallRequest) (*QueuedCall, error)
 	mustEmbedUnimplementedCallsServer()
 }

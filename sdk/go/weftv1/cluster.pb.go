@@ -321,8 +321,7 @@ const (
 	MirrorPromotion_MIRROR_PROMOTION_LAST_CUT MirrorPromotion = 2
 	// Events after the last checkpoint are kept.
 	MirrorPromotion_MIRROR_PROMOTION_ALL_EVENTS MirrorPromotion = 3
-	// The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT. Requires
-	// feature level 6.
+	// The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT.
 	MirrorPromotion_MIRROR_PROMOTION_PARTIAL_CUT MirrorPromotion = 4
 )
 
@@ -3083,8 +3082,7 @@ type WatchMembersResponse struct {
 	Members []*Member              `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
 	// True in a heartbeat, which lists no members.
 	Heartbeat bool `protobuf:"varint,2,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
-	// The requested `heartbeat_ms`. A node of an earlier release returns 0, and supports neither heartbeats nor
-	// `PublishBatches`.
+	// The requested `heartbeat_ms`.
 	HeartbeatMs   uint32 `protobuf:"varint,3,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

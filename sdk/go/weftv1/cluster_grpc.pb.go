@@ -69,7 +69,7 @@ type ClusterClient interface {
 	// rejected if the node holds the last replica of a shard.
 	RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts ...grpc.CallOption) (*RemoveNodeResponse, error)
 	// Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
-	// GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
+	// GetStatus shows the progress.
 	Rebalance(ctx context.Context, in *RebalanceRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
 	// Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
 	// immediately; ListScrubs shows the progress and the result.
@@ -297,7 +297,7 @@ type ClusterServer interface {
 	// rejected if the node holds the last replica of a shard.
 	RemoveNode(context.Context, *RemoveNodeRequest) (*RemoveNodeResponse, error)
 	// Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
-	// GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
+	// GetStatus shows the progress.
 	Rebalance(context.Context, *RebalanceRequest) (*RebalanceResponse, error)
 	// Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
 	// immediately; ListScrubs shows the progress and the result.

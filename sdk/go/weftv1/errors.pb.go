@@ -281,7 +281,10 @@ type Error struct {
 	// otherwise 0.
 	RetryAfterMs uint32 `protobuf:"varint,7,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
 	// If one event caused the rejection of a whole batch, its zero-based index.
-	EventIndex    *uint32 `protobuf:"varint,8,opt,name=event_index,json=eventIndex,proto3,oneof" json:"event_index,omitempty"`
+	EventIndex *uint32 `protobuf:"varint,8,opt,name=event_index,json=eventIndex,proto3,oneof" json:"event_index,omitempty"`
+	// With CORRUPT, the requested events of which no replica has an intact copy. In a gRPC status, the ErrorInfo has them
+	// as the metadata `lost_partition`, `lost_first`, `lost_last` and `next_page_token`.
+	Lost          *LostEvents `protobuf:"bytes,9,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -372,11 +375,90 @@ func (x *Error) GetEventIndex() uint32 {
 	return 0
 }
 
+func (x *Error) GetLost() *LostEvents {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+// Consecutive events of a partition that cannot be read.
+type LostEvents struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Partition uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	// The first offset, or the first ticket if the request reads delayed events.
+	First uint64 `protobuf:"varint,2,opt,name=first,proto3" json:"first,omitempty"`
+	// The last offset or ticket.
+	Last uint64 `protobuf:"varint,3,opt,name=last,proto3" json:"last,omitempty"`
+	// In the error of a list, the `page_token` at which the list continues.
+	NextPageToken string `protobuf:"bytes,4,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LostEvents) Reset() {
+	*x = LostEvents{}
+	mi := &file_weft_v1_errors_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LostEvents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LostEvents) ProtoMessage() {}
+
+func (x *LostEvents) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_errors_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LostEvents.ProtoReflect.Descriptor instead.
+func (*LostEvents) Descriptor() ([]byte, []int) {
+	return file_weft_v1_errors_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *LostEvents) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *LostEvents) GetFirst() uint64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *LostEvents) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *LostEvents) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
 var File_weft_v1_errors_proto protoreflect.FileDescriptor
 
 const file_weft_v1_errors_proto_rawDesc = "" +
 	"\n" +
-	"\x14weft/v1/errors.proto\x12\aweft.v1\"\x94\x02\n" +
+	"\x14weft/v1/errors.proto\x12\aweft.v1\"\xbd\x02\n" +
 	"\x05Error\x12&\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x12.weft.v1.ErrorCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12$\n" +
@@ -386,8 +468,15 @@ const file_weft_v1_errors_proto_rawDesc = "" +
 	"\tlimit_max\x18\x06 \x01(\x04R\blimitMax\x12$\n" +
 	"\x0eretry_after_ms\x18\a \x01(\rR\fretryAfterMs\x12$\n" +
 	"\vevent_index\x18\b \x01(\rH\x00R\n" +
-	"eventIndex\x88\x01\x01B\x0e\n" +
-	"\f_event_index*\x8f\b\n" +
+	"eventIndex\x88\x01\x01\x12'\n" +
+	"\x04lost\x18\t \x01(\v2\x13.weft.v1.LostEventsR\x04lostB\x0e\n" +
+	"\f_event_index\"|\n" +
+	"\n" +
+	"LostEvents\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
+	"\x05first\x18\x02 \x01(\x04R\x05first\x12\x12\n" +
+	"\x04last\x18\x03 \x01(\x04R\x04last\x12&\n" +
+	"\x0fnext_page_token\x18\x04 \x01(\tR\rnextPageToken*\x8f\b\n" +
 	"\tErrorCode\x12\x1a\n" +
 	"\x16ERROR_CODE_UNSPECIFIED\x10\x00\x12\x1f\n" +
 	"\x1bERROR_CODE_INVALID_ARGUMENT\x10\x01\x12\x1c\n" +
@@ -446,20 +535,22 @@ func file_weft_v1_errors_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_errors_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_weft_v1_errors_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_weft_v1_errors_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_weft_v1_errors_proto_goTypes = []any{
-	(ErrorCode)(0), // 0: weft.v1.ErrorCode
-	(Retry)(0),     // 1: weft.v1.Retry
-	(*Error)(nil),  // 2: weft.v1.Error
+	(ErrorCode)(0),     // 0: weft.v1.ErrorCode
+	(Retry)(0),         // 1: weft.v1.Retry
+	(*Error)(nil),      // 2: weft.v1.Error
+	(*LostEvents)(nil), // 3: weft.v1.LostEvents
 }
 var file_weft_v1_errors_proto_depIdxs = []int32{
 	0, // 0: weft.v1.Error.code:type_name -> weft.v1.ErrorCode
 	1, // 1: weft.v1.Error.retry:type_name -> weft.v1.Retry
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	3, // 2: weft.v1.Error.lost:type_name -> weft.v1.LostEvents
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_errors_proto_init() }
@@ -474,7 +565,7 @@ func file_weft_v1_errors_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_errors_proto_rawDesc), len(file_weft_v1_errors_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   1,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

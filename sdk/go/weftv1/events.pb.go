@@ -141,10 +141,9 @@ const (
 	// be delivered stays listed and is not counted in the response.
 	Settlement_SETTLEMENT_RETRY_PARKED Settlement = 3
 	// Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored.
-	// Requires feature level 6.
 	Settlement_SETTLEMENT_RETRY_NOW Settlement = 4
 	// Dead-letters running and retrying events. A consumer that is processing one is not interrupted. Other events are
-	// ignored. Requires feature level 6.
+	// ignored.
 	Settlement_SETTLEMENT_PARK Settlement = 5
 )
 
@@ -615,7 +614,6 @@ type Retention struct {
 	TombstonesMs *uint64 `protobuf:"varint,6,opt,name=tombstones_ms,json=tombstonesMs,proto3,oneof" json:"tombstones_ms,omitempty"`
 	// Time after which an event is compacted even if little new data has arrived, in milliseconds: 1,000 to
 	// 315,360,000,000, and at least `compact_after_ms`. 0, the default, means about one day after `compact_after_ms`.
-	// Requires feature level 4.
 	CompactWithinMs *uint64 `protobuf:"varint,7,opt,name=compact_within_ms,json=compactWithinMs,proto3,oneof" json:"compact_within_ms,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -716,7 +714,7 @@ type CreateTopicRequest struct {
 	Retention *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
 	// The function that maps keys to partitions. It cannot be changed later. Defaults to WEFT.
 	Partitioner Partitioner `protobuf:"varint,130,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
-	// See `Topic.kafka_settings`: at most 4 KiB in total. Requires feature level 4.
+	// See `Topic.kafka_settings`: at most 4 KiB in total.
 	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -814,8 +812,7 @@ type ConfigureTopicRequest struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Namespace     string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	DedupWindowMs *uint32                `protobuf:"varint,3,opt,name=dedup_window_ms,json=dedupWindowMs,proto3,oneof" json:"dedup_window_ms,omitempty"`
-	// Maximum size of an encoded event, in bytes. Stored and delayed events are not affected. Lowering it requires feature
-	// level 4.
+	// Maximum size of an encoded event, in bytes. Stored and delayed events are not affected.
 	EventBytesMax *uint32    `protobuf:"varint,5,opt,name=event_bytes_max,json=eventBytesMax,proto3,oneof" json:"event_bytes_max,omitempty"`
 	Retention     *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
 	// The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
@@ -823,9 +820,9 @@ type ConfigureTopicRequest struct {
 	Restored bool `protobuf:"varint,180,opt,name=restored,proto3" json:"restored,omitempty"`
 	// Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
 	// partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
-	// is compacted, deduplicates or stores files. Requires feature level 4.
+	// is compacted, deduplicates or stores files.
 	Partitions *uint32 `protobuf:"varint,190,opt,name=partitions,proto3,oneof" json:"partitions,omitempty"`
-	// Entries to set in `Topic.kafka_settings`. Requires feature level 4.
+	// Entries to set in `Topic.kafka_settings`.
 	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Entries to remove from `Topic.kafka_settings`.
 	RemovedKafkaSettings []string `protobuf:"bytes,193,rep,name=removed_kafka_settings,json=removedKafkaSettings,proto3" json:"removed_kafka_settings,omitempty"`
@@ -1718,7 +1715,7 @@ type Group struct {
 	// The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none.
 	Handler string `protobuf:"bytes,70,opt,name=handler,proto3" json:"handler,omitempty"`
 	// After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
-	// `id`, so that a consumer recognises its group after a switch. Requires feature level 6.
+	// `id`, so that a consumer recognises its group after a switch.
 	OriginalId    uint32 `protobuf:"varint,340,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1853,8 +1850,7 @@ type GroupSettings struct {
 	// such as "application/json". At most 256 bytes. Empty, the default, delivers data as published. gRPC and Thrift
 	// consumers always receive data as published.
 	Accept *string `protobuf:"bytes,71,opt,name=accept,proto3,oneof" json:"accept,omitempty"`
-	// Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit. This field and the
-	// next three require feature level 6.
+	// Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit.
 	MaxConcurrent *uint32 `protobuf:"varint,72,opt,name=max_concurrent,json=maxConcurrent,proto3,oneof" json:"max_concurrent,omitempty"`
 	// Maximum number of deliveries of the whole group per `rate_period_ms`, including redeliveries: 1 to 1,000,000. They
 	// are spread evenly over the period. Absent or 0 means no limit.
@@ -4084,8 +4080,8 @@ type Event struct {
 	// At most 64 headers and 16 KiB in total. A name has at most 128 bytes.
 	Headers map[string]string `protobuf:"bytes,9,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Time to live in seconds, counted from when the event is stored. Groups skip an expired event; observers still
-	// receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event (feature
-	// level 4). 0 means no expiry.
+	// receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event. 0 means no
+	// expiry.
 	TtlS uint32 `protobuf:"varint,60,opt,name=ttl_s,json=ttlS,proto3" json:"ttl_s,omitempty"`
 	// Delays the event until this time, when it gets its offset. Unix time in milliseconds, at most 400 days ahead; 0 or
 	// a past time means no delay. The receipt of a delayed event holds a ticket (see `weft.v1.Schedules/DescribeTicket`).
@@ -4096,9 +4092,8 @@ type Event struct {
 	// Distinguishes a missing (null) payload from a zero-length one. `data` must be empty.
 	NullData bool `protobuf:"varint,131,opt,name=null_data,json=nullData,proto3" json:"null_data,omitempty"`
 	// Headers that keep their order, may repeat a name, and have binary or null values. They are independent of
-	// `headers`. Filters do not read them. At most 1,024, of any size; below feature level 4, they count towards the limits
-	// of `headers`. If the last one is named `weft-packed-headers`, it holds the remaining headers of a Kafka record, in
-	// Kafka's encoding.
+	// `headers`. Filters do not read them. At most 1,024, of any size. If the last one is named `weft-packed-headers`, it
+	// holds the remaining headers of a Kafka record, in Kafka's encoding.
 	RawHeaders    []*RawHeader `protobuf:"bytes,132,rep,name=raw_headers,json=rawHeaders,proto3" json:"raw_headers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4504,7 +4499,7 @@ type GetKeyResponse struct {
 	TopicId uint32 `protobuf:"varint,4,opt,name=topic_id,json=topicId,proto3" json:"topic_id,omitempty"`
 	// When the value expires, as Unix time in milliseconds by the shard's log time; 0 if it has no time to live.
 	ExpiresMs int64 `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
-	// True if keys with a time to live expire, which requires feature level 4. A lock must not be taken without it.
+	// Always true. The SDKs of 0.6 take no lock without it.
 	ExpiresKeys bool `protobuf:"varint,6,opt,name=expires_keys,json=expiresKeys,proto3" json:"expires_keys,omitempty"`
 	// Set if a Kafka producer has put keys in other partitions than the topic's partitioner selects: the end offsets of
 	// all partitions. An observer must start at these to receive every later change.
@@ -6337,10 +6332,10 @@ type SubscribeOpen struct {
 	// stream.
 	AllPartitions *bool `protobuf:"varint,190,opt,name=all_partitions,json=allPartitions,proto3,oneof" json:"all_partitions,omitempty"`
 	// Groups only: the consumer keeps its deliveries when a shard gets a new leader as planned, and when it moves to
-	// another stream. Ignored below feature level 6, and by older nodes.
+	// another stream.
 	Claims *Claims `protobuf:"bytes,360,opt,name=claims,proto3" json:"claims,omitempty"`
 	// Groups only: a name under which the consumer is listed, such as its host name: up to 128 characters from
-	// `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique. Older nodes ignore it.
+	// `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique.
 	ConsumerName string `protobuf:"bytes,361,opt,name=consumer_name,json=consumerName,proto3" json:"consumer_name,omitempty"`
 	// Keeps an observer's stream open while the cluster has a redirect. Otherwise it ends after a second, unless `until_end` is set.
 	IgnoresRedirect bool `protobuf:"varint,362,opt,name=ignores_redirect,json=ignoresRedirect,proto3" json:"ignores_redirect,omitempty"`
@@ -6826,8 +6821,7 @@ func (x *AckFrame) GetResult() []byte {
 }
 
 // Acks that publish events. The outputs of an ack are published exactly once if the ack takes effect, and never
-// otherwise. Requires feature level 4. Send this frame only if `SubscribeOpened.accepts_outputs` is set: an older node
-// ends the stream instead.
+// otherwise.
 type AckPublishFrame struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Echoed in AckAnswer. Must not be 0, and must differ from that of every unanswered ack frame.
@@ -7454,8 +7448,7 @@ type SubscribeOpened struct {
 	Offsets map[uint32]uint64 `protobuf:"bytes,3,rep,name=offsets,proto3" json:"offsets,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Consumers only: the group and its settings.
 	Group *Group `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
-	// With `SubscribeOpen.watch`, the value to send when reconnecting. Absent below feature level 4, where missed
-	// deletions are not detected.
+	// With `SubscribeOpen.watch`, the value to send when reconnecting.
 	Watch *Watch `protobuf:"bytes,170,opt,name=watch,proto3" json:"watch,omitempty"`
 	// Consumers only: the node understands `ack_publish` frames.
 	AcceptsOutputs bool `protobuf:"varint,171,opt,name=accepts_outputs,json=acceptsOutputs,proto3" json:"accepts_outputs,omitempty"`

@@ -54,11 +54,10 @@ type TopicsClient interface {
 	ConfigureTopic(ctx context.Context, in *ConfigureTopicRequest, opts ...grpc.CallOption) (*Topic, error)
 	// Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
 	// Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
-	// administer the topic, and feature level 4.
+	// administer the topic.
 	TruncateTopic(ctx context.Context, in *TruncateTopicRequest, opts ...grpc.CallOption) (*TruncateTopicResponse, error)
 	// Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
-	// FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
-	// and feature level 5.
+	// FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
 	AcceptLoss(ctx context.Context, in *AcceptLossRequest, opts ...grpc.CallOption) (*AcceptLossResponse, error)
 	// Deletes a topic and its events.
 	DeleteTopic(ctx context.Context, in *DeleteTopicRequest, opts ...grpc.CallOption) (*DeleteTopicResponse, error)
@@ -74,7 +73,7 @@ type TopicsClient interface {
 	// Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected.
 	ConfigureGroup(ctx context.Context, in *ConfigureGroupRequest, opts ...grpc.CallOption) (*Group, error)
 	// Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
-	// subscribe to the topic, and feature level 6.
+	// subscribe to the topic.
 	ListPendingEvents(ctx context.Context, in *ListPendingEventsRequest, opts ...grpc.CallOption) (*ListPendingEventsResponse, error)
 	// Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
 	// is committed.
@@ -272,11 +271,10 @@ type TopicsServer interface {
 	ConfigureTopic(context.Context, *ConfigureTopicRequest) (*Topic, error)
 	// Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
 	// Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
-	// administer the topic, and feature level 4.
+	// administer the topic.
 	TruncateTopic(context.Context, *TruncateTopicRequest) (*TruncateTopicResponse, error)
 	// Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
-	// FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
-	// and feature level 5.
+	// FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
 	AcceptLoss(context.Context, *AcceptLossRequest) (*AcceptLossResponse, error)
 	// Deletes a topic and its events.
 	DeleteTopic(context.Context, *DeleteTopicRequest) (*DeleteTopicResponse, error)
@@ -292,7 +290,7 @@ type TopicsServer interface {
 	// Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected.
 	ConfigureGroup(context.Context, *ConfigureGroupRequest) (*Group, error)
 	// Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
-	// subscribe to the topic, and feature level 6.
+	// subscribe to the topic.
 	ListPendingEvents(context.Context, *ListPendingEventsRequest) (*ListPendingEventsResponse, error)
 	// Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
 	// is committed.

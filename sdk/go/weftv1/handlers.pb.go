@@ -36,8 +36,7 @@ const (
 	// FinishEvent restarts the deadline.
 	Verdict_VERDICT_ACCEPTED Verdict = 4
 	// Like HANDLED, and `outputs` are published exactly once if the ack takes effect. They are published as the identity
-	// `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried. Requires
-	// feature level 4; an older node treats this verdict as invalid, and retries the event.
+	// `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried.
 	Verdict_VERDICT_PUBLISH Verdict = 5
 )
 
@@ -493,8 +492,8 @@ type BindHandlerRequest struct {
 	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Group     string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	// A gRPC service name, "thrift:NAME" for a Thrift service, "http:NAME" for an HTTP service, or the URL of a webhook.
-	// The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires feature level 6, and the
-	// permission to call its path.
+	// The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires the permission to call
+	// its path.
 	Service string `protobuf:"bytes,4,opt,name=service,proto3" json:"service,omitempty"`
 	// "Handle" or "HandleBatch" for a gRPC service, "handle" for a Thrift service, the path without its leading slash for
 	// an HTTP service, and empty for a webhook.
@@ -508,8 +507,7 @@ type BindHandlerRequest struct {
 	Structured bool `protobuf:"varint,8,opt,name=structured,proto3" json:"structured,omitempty"`
 	// Signs the requests to a webhook or an HTTP service as Standard Webhooks specifies, once with each secret. A secret
 	// is "whsec_" and 24 to 64 random bytes in Base64. Pass one, or two during a rotation. If empty, the group keeps its
-	// secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them. Requires feature level 6; an
-	// older node ignores this field, so check `Handler.secret_count`.
+	// secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them.
 	Secrets       []string `protobuf:"bytes,9,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

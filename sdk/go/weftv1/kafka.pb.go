@@ -575,7 +575,7 @@ type KafkaGroupSummary struct {
 	Members uint32 `protobuf:"varint,5,opt,name=members,proto3" json:"members,omitempty"`
 	// The topics for which the group has committed offsets.
 	Topics []string `protobuf:"bytes,6,rep,name=topics,proto3" json:"topics,omitempty"`
-	// Whether the group's last commit was part of a transaction. Requires feature level 6.
+	// Whether the group's last commit was part of a transaction.
 	CommitsInTransactions bool `protobuf:"varint,7,opt,name=commits_in_transactions,json=commitsInTransactions,proto3" json:"commits_in_transactions,omitempty"`
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache

@@ -30,7 +30,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
-// assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+// assigns whole partitions to its members, and commits one offset per partition.
 type KafkaGroupsClient interface {
 	// Lists the Kafka groups of a namespace, ordered by name. Fails if a coordinator does not respond.
 	ListKafkaGroups(ctx context.Context, in *ListKafkaGroupsRequest, opts ...grpc.CallOption) (*ListKafkaGroupsResponse, error)
@@ -95,7 +95,7 @@ func (c *kafkaGroupsClient) DeleteKafkaGroup(ctx context.Context, in *DeleteKafk
 // for forward compatibility.
 //
 // Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
-// assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+// assigns whole partitions to its members, and commits one offset per partition.
 type KafkaGroupsServer interface {
 	// Lists the Kafka groups of a namespace, ordered by name. Fails if a coordinator does not respond.
 	ListKafkaGroups(context.Context, *ListKafkaGroupsRequest) (*ListKafkaGroupsResponse, error)
@@ -257,7 +257,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Administration of the transactions of Kafka producers. Requires feature level 4.
+// Administration of the transactions of Kafka producers.
 type KafkaTransactionsClient interface {
 	// Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond.
 	ListKafkaTransactions(ctx context.Context, in *ListKafkaTransactionsRequest, opts ...grpc.CallOption) (*ListKafkaTransactionsResponse, error)
@@ -297,7 +297,7 @@ func (c *kafkaTransactionsClient) AbortKafkaTransaction(ctx context.Context, in 
 // All implementations must embed UnimplementedKafkaTransactionsServer
 // for forward compatibility.
 //
-// Administration of the transactions of Kafka producers. Requires feature level 4.
+// Administration of the transactions of Kafka producers.
 type KafkaTransactionsServer interface {
 	// Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond.
 	ListKafkaTransactions(context.Context, *ListKafkaTransactionsRequest) (*ListKafkaTransactionsResponse, error)

@@ -21,7 +21,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Call settings of a service, or of some of its methods. All of them require at least feature level 3.
+// Call settings of a service, or of some of its methods.
 //
 // For each section, the most specific policy that matches a call and sets the section applies. Limits add up instead:
 // a call must pass the `concurrency` and `rate_limits` of every policy that matches it.
@@ -43,8 +43,7 @@ type Policy struct {
 	// While a subset has no reachable instance, the others take its share.
 	Split []*SplitTarget `protobuf:"bytes,8,rep,name=split,proto3" json:"split,omitempty"`
 	// Whether the other subsets of `split` also take the calls of a subset whose instances are ejected, and its retries.
-	// If absent, it is set to true for a new or changed split. A stored split without it has no fallback. Requires
-	// feature level 4.
+	// If absent, it is set to true for a new or changed split. A stored split without it has no fallback.
 	SplitFallback *bool `protobuf:"varint,14,opt,name=split_fallback,json=splitFallback,proto3,oneof" json:"split_fallback,omitempty"`
 	// Checked in order before `split`; the first match applies.
 	HeaderRoutes   []*HeaderRoute  `protobuf:"bytes,9,rep,name=header_routes,json=headerRoutes,proto3" json:"header_routes,omitempty"`
@@ -53,16 +52,15 @@ type Policy struct {
 	ZonePreference *ZonePreference `protobuf:"bytes,12,opt,name=zone_preference,json=zonePreference,proto3" json:"zone_preference,omitempty"`
 	// Whole service only, with BALANCE_OWNED.
 	Ownership *KeyOwnership `protobuf:"bytes,13,opt,name=ownership,proto3" json:"ownership,omitempty"`
-	// Requires feature level 4.
-	Durable *DurableCalls `protobuf:"bytes,15,opt,name=durable,proto3" json:"durable,omitempty"`
+	Durable   *DurableCalls `protobuf:"bytes,15,opt,name=durable,proto3" json:"durable,omitempty"`
 	// Whole service only: up to 32 addresses that applications dial to reach it, as host:port in lower case. Setting them
-	// requires the admin permission for the service, and feature level 5.
+	// requires the admin permission for the service.
 	Aliases []string `protobuf:"bytes,16,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	// HTTP services only: whether anyone may make these calls, also through the public listener. Setting it requires a
-	// cluster administrator, and feature level 5.
+	// cluster administrator.
 	Public bool `protobuf:"varint,17,opt,name=public,proto3" json:"public,omitempty"`
 	// Whole service only: whether it belongs to a third party, which must not receive its callers' principals and
-	// addresses. Requires feature level 5.
+	// addresses.
 	External      bool `protobuf:"varint,18,opt,name=external,proto3" json:"external,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -911,7 +909,7 @@ type KeyOwnership struct {
 	// Number of slots that keys are hashed to. 0 selects the default, 256.
 	Slots uint32 `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"`
 	// How long a call may keep running while its slot is moving, in milliseconds: at most one hour. 0 selects the default,
-	// 10,000. Requires feature level 4.
+	// 10,000.
 	DrainTimeoutMs uint32 `protobuf:"varint,3,opt,name=drain_timeout_ms,json=drainTimeoutMs,proto3" json:"drain_timeout_ms,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -988,15 +986,15 @@ type DurableCalls struct {
 	// their principals are equal. A request that lacks one gets a stored response only if all its credentials are equal.
 	// If the service names no header, cookie or claim, "authorization" separates the callers, and the same rule applies.
 	CallerHeaders []string `protobuf:"bytes,5,rep,name=caller_headers,json=callerHeaders,proto3" json:"caller_headers,omitempty"`
-	// The name of a cookie that identifies a caller, together with any `caller_headers`. Requires feature level 5.
+	// The name of a cookie that identifies a caller, together with any `caller_headers`.
 	CallerCookie string `protobuf:"bytes,6,opt,name=caller_cookie,json=callerCookie,proto3" json:"caller_cookie,omitempty"`
 	// A claim of the bearer token that identifies a caller, such as "sub". A renewed token gets the stored response only
-	// if the node can verify it with `access.jwt`. Requires feature level 5.
+	// if the node can verify it with `access.jwt`.
 	CallerClaim string `protobuf:"bytes,7,opt,name=caller_claim,json=callerClaim,proto3" json:"caller_claim,omitempty"`
 	// The statuses with which an instance reports that a call did not run, named as in `RetryPolicy.statuses`, or "none".
 	// With the suffix "+retry-after", a status counts only if the response requests a pause. Such a call uses no key. If
 	// empty, a new window gets "401", "429" and "503+retry-after", or their gRPC equivalents. A stored window without
-	// the list has no such statuses. Requires feature level 5.
+	// the list has no such statuses.
 	NotRunStatuses []string `protobuf:"bytes,8,rep,name=not_run_statuses,json=notRunStatuses,proto3" json:"not_run_statuses,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

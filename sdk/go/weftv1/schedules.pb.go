@@ -471,7 +471,7 @@ func (x *ListSchedulesRequest) GetPageToken() string {
 type ListSchedulesResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Schedules []*Schedule            `protobuf:"bytes,1,rep,name=schedules,proto3" json:"schedules,omitempty"`
-	// The shortest interval between ticks that this node accepts, in milliseconds. 0 from earlier releases.
+	// The shortest interval between ticks that this node accepts, in milliseconds.
 	IntervalMsMin uint64 `protobuf:"varint,2,opt,name=interval_ms_min,json=intervalMsMin,proto3" json:"interval_ms_min,omitempty"`
 	// The `page_token` of the next page; empty on the last page.
 	NextPageToken string `protobuf:"bytes,15,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`

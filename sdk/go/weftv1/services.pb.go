@@ -42,7 +42,7 @@ const (
 	// LEAST_REQUEST.
 	Balance_BALANCE_KEYED Balance = 5
 	// Gives each key exactly one owning instance at a time. Every call needs a key, and reaches the instance with the
-	// headers `weft-slot` and `weft-epoch`. Requires feature level 3.
+	// headers `weft-slot` and `weft-epoch`.
 	Balance_BALANCE_OWNED Balance = 6
 )
 
@@ -165,9 +165,9 @@ const (
 	ThriftTransport_THRIFT_TRANSPORT_HEADER ThriftTransport = 3
 	// One HTTP POST per call.
 	ThriftTransport_THRIFT_TRANSPORT_HTTP ThriftTransport = 4
-	// One HTTP POST per call, whose body is a THeader frame. Requires feature level 3.
+	// One HTTP POST per call, whose body is a THeader frame.
 	ThriftTransport_THRIFT_TRANSPORT_HEADER_HTTP ThriftTransport = 5
-	// TZlibTransport on a socket: the connection is one zlib stream. Like the following values, it requires feature level 6.
+	// TZlibTransport on a socket: the connection is one zlib stream.
 	ThriftTransport_THRIFT_TRANSPORT_ZLIB ThriftTransport = 6
 	// TFramedTransport on TZlibTransport: the zlib stream contains frames.
 	ThriftTransport_THRIFT_TRANSPORT_FRAMED_ZLIB ThriftTransport = 7
@@ -1076,7 +1076,7 @@ type ConfigureServiceRequest struct {
 	// Timeout for calls whose client sets no deadline, in milliseconds. 0 removes the timeout. If absent, it is left
 	// unchanged.
 	TimeoutMs *uint32 `protobuf:"varint,12,opt,name=timeout_ms,json=timeoutMs,proto3,oneof" json:"timeout_ms,omitempty"`
-	// Thrift services only. Replaces the list if `set_oneway_methods` is true, which requires feature level 3.
+	// Thrift services only. Replaces the list if `set_oneway_methods` is true.
 	OnewayMethods    []string `protobuf:"bytes,13,rep,name=oneway_methods,json=onewayMethods,proto3" json:"oneway_methods,omitempty"`
 	SetOnewayMethods bool     `protobuf:"varint,14,opt,name=set_oneway_methods,json=setOnewayMethods,proto3" json:"set_oneway_methods,omitempty"`
 	// Replaces all policies if `set_policies` is true. Applied before `policy`.
@@ -1087,7 +1087,7 @@ type ConfigureServiceRequest struct {
 	// Field names of Policy, such as "split", or of one of its sections, such as "retry.attempts_max". "*" names all.
 	PolicyFields []string `protobuf:"bytes,18,rep,name=policy_fields,json=policyFields,proto3" json:"policy_fields,omitempty"`
 	// Creates the service if it does not exist, so that it can be configured before its first instance registers, and
-	// sets `Service.retained`. This field, `grpc_services` and the fields for policies require feature level 3.
+	// sets `Service.retained`.
 	Create bool `protobuf:"varint,19,opt,name=create,proto3" json:"create,omitempty"`
 	// Accepts new subsets that match no registered instance. `create` implies this for a service without instances.
 	AllowEmptySubsets bool `protobuf:"varint,20,opt,name=allow_empty_subsets,json=allowEmptySubsets,proto3" json:"allow_empty_subsets,omitempty"`
@@ -1537,7 +1537,7 @@ type Instance struct {
 	// When the health status last changed, as Unix time in milliseconds; 0 if unknown.
 	HealthSinceMs int64 `protobuf:"varint,91,opt,name=health_since_ms,json=healthSinceMs,proto3" json:"health_since_ms,omitempty"`
 	// Whether its health checks connect but time out. A busy instance is not `healthy`, but receives the calls for which
-	// no healthy instance is eligible. Requires feature level 6.
+	// no healthy instance is eligible.
 	Busy bool `protobuf:"varint,92,opt,name=busy,proto3" json:"busy,omitempty"`
 	// Whether it is shutting down, as the metadata key `weft.draining` declares. It receives calls as a busy one does.
 	Draining      bool `protobuf:"varint,93,opt,name=draining,proto3" json:"draining,omitempty"`

@@ -629,7 +629,6 @@ type ServiceTraffic struct {
 	Instances []*InstanceTraffic `protobuf:"bytes,7,rep,name=instances,proto3" json:"instances,omitempty"`
 	// Calls by route, sorted by name. Unless the request names a service, only failing routes are listed. A route is
 	// "shop.Cart/Get" for gRPC and Thrift. For HTTP it is the method and a path template, such as "GET /cart/*".
-	// Below feature level 4, `routes` and `callers` cover only the responding node.
 	Routes []*NamedTraffic `protobuf:"bytes,8,rep,name=routes,proto3" json:"routes,omitempty"`
 	// Calls by `weft-caller` header or else by principal, sorted by name, with `details`. A caller stays listed for an
 	// hour after its last call. Other callers are "(Weft)", "(host of SERVICE)" if an instance has their IP address, or
@@ -748,9 +747,9 @@ type NamedTraffic struct {
 	Stats *TrafficStats          `protobuf:"bytes,2,opt,name=stats,proto3" json:"stats,omitempty"`
 	// Whether at least 5 calls, and at least 5% of all, failed. False for a route if its instances explain that.
 	Failing bool `protobuf:"varint,3,opt,name=failing,proto3" json:"failing,omitempty"`
-	// Callers only: which connections of the latest calls used TLS. Requires feature level 5.
+	// Callers only: which connections of the latest calls used TLS.
 	Encryption Encryption `protobuf:"varint,4,opt,name=encryption,proto3,enum=weft.v1.Encryption" json:"encryption,omitempty"`
-	// Callers only: the number of calls, streams and TCP connections in progress. Requires feature level 5.
+	// Callers only: the number of calls, streams and TCP connections in progress.
 	Open          uint32 `protobuf:"varint,5,opt,name=open,proto3" json:"open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -29,8 +29,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
-// the responding node's own calls are included.
+// Reports the calls to services, summed over all nodes. Any node can serve these requests.
 type TrafficClient interface {
 	// Returns call rates, success rates and latencies by service, subset and instance.
 	GetTraffic(ctx context.Context, in *GetTrafficRequest, opts ...grpc.CallOption) (*TrafficReport, error)
@@ -38,10 +37,10 @@ type TrafficClient interface {
 	// fails as soon as the caller loses it.
 	TapService(ctx context.Context, in *TapServiceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TapBatch], error)
 	// Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
-	// administrator, enforced access control and feature level 5.
+	// administrator and enforced access control.
 	SuggestRoles(ctx context.Context, in *SuggestRolesRequest, opts ...grpc.CallOption) (*SuggestedRoles, error)
-	// Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
-	// access control and feature level 6.
+	// Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
+	// enforced access control.
 	ListTrialDenials(ctx context.Context, in *ListTrialDenialsRequest, opts ...grpc.CallOption) (*TrialDenials, error)
 }
 
@@ -106,8 +105,7 @@ func (c *trafficClient) ListTrialDenials(ctx context.Context, in *ListTrialDenia
 // All implementations must embed UnimplementedTrafficServer
 // for forward compatibility.
 //
-// Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
-// the responding node's own calls are included.
+// Reports the calls to services, summed over all nodes. Any node can serve these requests.
 type TrafficServer interface {
 	// Returns call rates, success rates and latencies by service, subset and instance.
 	GetTraffic(context.Context, *GetTrafficRequest) (*TrafficReport, error)
@@ -115,10 +113,10 @@ type TrafficServer interface {
 	// fails as soon as the caller loses it.
 	TapService(*TapServiceRequest, grpc.ServerStreamingServer[TapBatch]) error
 	// Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
-	// administrator, enforced access control and feature level 5.
+	// administrator and enforced access control.
 	SuggestRoles(context.Context, *SuggestRolesRequest) (*SuggestedRoles, error)
-	// Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
-	// access control and feature level 6.
+	// Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
+	// enforced access control.
 	ListTrialDenials(context.Context, *ListTrialDenialsRequest) (*TrialDenials, error)
 	mustEmbedUnimplementedTrafficServer()
 }

@@ -39,11 +39,9 @@ class _PermissionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     services, it also permits managing nodes, shards and access control.
     """
     PERMISSION_TAP: _Permission.ValueType  # 6
-    """Stream summaries of a service's calls. Requires feature level 3."""
+    """Stream summaries of a service's calls."""
     PERMISSION_SERVE: _Permission.ValueType  # 7
-    """Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
-    Requires feature level 5.
-    """
+    """Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it."""
 
 class Permission(_Permission, metaclass=_PermissionEnumTypeWrapper):
     """A permission that a role can include."""
@@ -62,11 +60,9 @@ PERMISSION_ADMIN: Permission.ValueType  # 5
 services, it also permits managing nodes, shards and access control.
 """
 PERMISSION_TAP: Permission.ValueType  # 6
-"""Stream summaries of a service's calls. Requires feature level 3."""
+"""Stream summaries of a service's calls."""
 PERMISSION_SERVE: Permission.ValueType  # 7
-"""Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
-Requires feature level 5.
-"""
+"""Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it."""
 global___Permission = Permission
 
 class _ScramMechanism:
@@ -103,7 +99,7 @@ class Role(google.protobuf.message.Message):
     name: builtins.str
     trial: builtins.bool
     """A trial role grants nothing. Nodes record the permitted requests of its holders that their trial roles alone would
-    not allow, and `Traffic.ListTrialDenials` returns them. Requires feature level 6.
+    not allow, and `Traffic.ListTrialDenials` returns them.
     """
     @property
     def allows(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Permission.ValueType]: ...
@@ -124,8 +120,7 @@ class Role(google.protobuf.message.Message):
     @property
     def methods(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Limits the `call` permission to these methods; empty permits all. For gRPC and Thrift, a method name such as "Get" or
-        "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart". Requires feature
-        level 3.
+        "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart".
         """
 
     def __init__(
@@ -596,7 +591,7 @@ class SavedUser(google.protobuf.message.Message):
     """See `User.kafka_namespace`."""
     has_separate_passwords: builtins.bool
     """The credentials were set one at a time, as Kafka's tools do. Otherwise they are one password, so changing or removing
-    one of them removes the other. Requires feature level 6.
+    one of them removes the other.
     """
     @property
     def credentials(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ScramCredential]:

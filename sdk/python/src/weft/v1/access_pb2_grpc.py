@@ -172,7 +172,7 @@ class AccessServicer(object):
 
     def SetUser(self, request, context):
         """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
-        the password. Open connections stay open. Requires feature level 5.
+        the password. Open connections stay open.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -201,7 +201,7 @@ class AccessServicer(object):
 
     def RestoreUsers(self, request, context):
         """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
-        deleted or whose name exists. Requires feature level 5.
+        deleted or whose name exists.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -90,7 +90,7 @@ class AccessStub:
         weft.v1.access_pb2.User,
     ]
     """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
-    the password. Open connections stay open. Requires feature level 5.
+    the password. Open connections stay open.
     """
 
     ListUsers: grpc.UnaryUnaryMultiCallable[
@@ -116,7 +116,7 @@ class AccessStub:
         weft.v1.access_pb2.RestoreUsersResponse,
     ]
     """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
-    deleted or whose name exists. Requires feature level 5.
+    deleted or whose name exists.
     """
 
     SetQuota: grpc.UnaryUnaryMultiCallable[
@@ -203,7 +203,7 @@ class AccessAsyncStub:
         weft.v1.access_pb2.User,
     ]
     """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
-    the password. Open connections stay open. Requires feature level 5.
+    the password. Open connections stay open.
     """
 
     ListUsers: grpc.aio.UnaryUnaryMultiCallable[
@@ -229,7 +229,7 @@ class AccessAsyncStub:
         weft.v1.access_pb2.RestoreUsersResponse,
     ]
     """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
-    deleted or whose name exists. Requires feature level 5.
+    deleted or whose name exists.
     """
 
     SetQuota: grpc.aio.UnaryUnaryMultiCallable[
@@ -336,7 +336,7 @@ class AccessServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.access_pb2.User, collections.abc.Awaitable[weft.v1.access_pb2.User]]:
         """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
-        the password. Open connections stay open. Requires feature level 5.
+        the password. Open connections stay open.
         """
 
     @abc.abstractmethod
@@ -370,7 +370,7 @@ class AccessServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.access_pb2.RestoreUsersResponse, collections.abc.Awaitable[weft.v1.access_pb2.RestoreUsersResponse]]:
         """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
-        deleted or whose name exists. Requires feature level 5.
+        deleted or whose name exists.
         """
 
     @abc.abstractmethod

@@ -196,7 +196,7 @@ class RestoreTopicRequest(google.protobuf.message.Message):
 
     @property
     def earlier_partitions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
-        """See `Topic.earlier_partitions`. Requires feature level 4."""
+        """See `Topic.earlier_partitions`."""
 
     def __init__(
         self,
@@ -344,8 +344,8 @@ global___RestoredTicks = RestoredTicks
 @typing.final
 class RestoreChunk(google.protobuf.message.Message):
     """A part of a partition's backup: at most 4,096 batches, together no larger than the largest packed batch. A chunk with
-    only a `source` stores nothing, and can be used to read the progress. From feature level 4 on, any chunk for an empty
-    partition makes it leave a gap in its offsets before the first event that is published.
+    only a `source` stores nothing, and can be used to read the progress. Any chunk for an empty partition makes it leave
+    a gap in its offsets before the first event that is published.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -365,7 +365,7 @@ class RestoreChunk(google.protobuf.message.Message):
     """The deduplication window that the topic will have, in milliseconds. IDs of events within it are remembered."""
     end_offset: builtins.int
     """If higher than the end of the restored events, the partition ends here, and the offsets between have no events. For
-    the last chunk. Requires feature level 5.
+    the last chunk.
     """
     @property
     def batches(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
@@ -1003,9 +1003,7 @@ class ChangeMirrorRequest(google.protobuf.message.Message):
         """During a promotion, creates a schedule with its original times."""
 
     @property
-    def rename_topic(self) -> global___MirroredName:
-        """The changes below require feature level 6."""
-
+    def rename_topic(self) -> global___MirroredName: ...
     @property
     def record_gap(self) -> weft.v1.cluster_pb2.MirrorGap:
         """Adds to `MirrorStatus.gaps`. A gap that overlaps or adjoins a listed one extends it."""
@@ -1071,7 +1069,7 @@ class ChangeMirrorResponse(google.protobuf.message.Message):
 
     @property
     def redirect(self) -> weft.v1.cluster_pb2.ClusterRedirect:
-        """The redirect with which the source can send its clients to this cluster. Absent below feature level 6."""
+        """The redirect with which the source can send its clients to this cluster."""
 
     @property
     def broker_ids(self) -> global___BrokerIds: ...
@@ -1213,7 +1211,7 @@ class MirrorReport(google.protobuf.message.Message):
 
     @property
     def round(self) -> weft.v1.cluster_pb2.MirrorRound:
-        """The round that has ended in that epoch. Requires feature level 6."""
+        """The round that has ended in that epoch."""
 
     def __init__(
         self,
@@ -1266,7 +1264,7 @@ class MirroredTopic(google.protobuf.message.Message):
     """Distinguishes the source's topics of this name."""
     offset_floor: builtins.int
     first_epoch: builtins.int
-    """See `PartitionExport`. From feature level 6, a promotion continues above it."""
+    """See `PartitionExport`. A promotion continues above it."""
     @property
     def settings(self) -> weft.v1.events_pb2.Topic:
         """The topic at the source. Its ID is kept if this cluster has not used it."""
@@ -1279,7 +1277,7 @@ class MirroredTopic(google.protobuf.message.Message):
     def histories(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]: ...
     @property
     def origin(self) -> global___TopicOrigin:
-        """The topic that was copied first. A new copy takes its Kafka topic ID, from feature level 6."""
+        """The topic that was copied first. A new copy takes its Kafka topic ID."""
 
     def __init__(
         self,
@@ -1426,7 +1424,7 @@ class MirrorStep(google.protobuf.message.Message):
     def bounds(self) -> global___MirrorBounds: ...
     @property
     def sessions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
-        """`CutSession.state` of the sessions to continue. Requires feature level 6."""
+        """`CutSession.state` of the sessions to continue."""
 
     def __init__(
         self,
@@ -1559,13 +1557,13 @@ class SetWriteModeRequest(google.protobuf.message.Message):
     @property
     def switch_id(self) -> global___SwitchId:
         """The switch that makes the request. While another or a later switch restricts the cluster, the request fails with
-        FAILED_PRECONDITION. If absent, the request applies whichever switch that is. Requires feature level 6.
+        FAILED_PRECONDITION. If absent, the request applies whichever switch that is.
         """
 
     @property
     def redirect(self) -> weft.v1.cluster_pb2.ClusterRedirect:
         """Sends the cluster's clients to the standby, instead of changing the mode. Fails with FAILED_PRECONDITION unless that
-        switch has sealed the cluster. A request that allows writes ends the redirect. Requires feature level 6.
+        switch has sealed the cluster. A request that allows writes ends the redirect.
         """
 
     def __init__(

@@ -7,7 +7,7 @@ from weft.v1 import backups_pb2 as weft_dot_v1_dot_backups__pb2
 
 class BackupsStub(object):
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
-    these requests. They require feature level 3.
+    these requests.
     """
 
     def __init__(self, channel):
@@ -100,7 +100,7 @@ class BackupsStub(object):
 
 class BackupsServicer(object):
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
-    these requests. They require feature level 3.
+    these requests.
     """
 
     def ExportPartition(self, request, context):
@@ -128,7 +128,7 @@ class BackupsServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def TakeCut(self, request, context):
-        """The methods below require feature level 5, and permission to administer the cluster.
+        """The methods below require permission to administer the cluster.
 
         Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
         Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
@@ -177,7 +177,7 @@ class BackupsServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RecordBackup(self, request, context):
-        """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
+        """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -185,7 +185,7 @@ class BackupsServicer(object):
 
     def RestoreTopics(self, request, context):
         """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
-        them, it creates none. Requires feature level 6.
+        them, it creates none.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -215,7 +215,7 @@ class BackupsServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ExportProducers(self, request, context):
-        """Returns one page of the named producers. Requires feature level 6.
+        """Returns one page of the named producers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -223,7 +223,7 @@ class BackupsServicer(object):
 
     def RestoreTransactionalIds(self, request, context):
         """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
-        more recently is kept. Idempotent. Requires feature level 6.
+        more recently is kept. Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -321,7 +321,7 @@ def add_BackupsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Backups(object):
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
-    these requests. They require feature level 3.
+    these requests.
     """
 
     @staticmethod

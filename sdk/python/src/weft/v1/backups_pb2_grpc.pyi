@@ -19,7 +19,7 @@ class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type:
 
 class BackupsStub:
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
-    these requests. They require feature level 3.
+    these requests.
     """
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
@@ -50,7 +50,7 @@ class BackupsStub:
         weft.v1.backups_pb2.TakeCutRequest,
         weft.v1.backups_pb2.Cut,
     ]
-    """The methods below require feature level 5, and permission to administer the cluster.
+    """The methods below require permission to administer the cluster.
 
     Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
     Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
@@ -98,14 +98,14 @@ class BackupsStub:
         weft.v1.backups_pb2.RecordBackupRequest,
         weft.v1.backups_pb2.RecordBackupResponse,
     ]
-    """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
+    """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`."""
 
     RestoreTopics: grpc.UnaryUnaryMultiCallable[
         weft.v1.backups_pb2.RestoreTopicsRequest,
         weft.v1.backups_pb2.RestoreTopicsResponse,
     ]
     """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
-    them, it creates none. Requires feature level 6.
+    them, it creates none.
     """
 
     ChangeMirror: grpc.UnaryUnaryMultiCallable[
@@ -134,19 +134,19 @@ class BackupsStub:
         weft.v1.backups_pb2.ExportProducersRequest,
         weft.v1.backups_pb2.NamedProducers,
     ]
-    """Returns one page of the named producers. Requires feature level 6."""
+    """Returns one page of the named producers."""
 
     RestoreTransactionalIds: grpc.UnaryUnaryMultiCallable[
         weft.v1.backups_pb2.RestoreTransactionalIdsRequest,
         weft.v1.backups_pb2.RestoreTransactionalIdsResponse,
     ]
     """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
-    more recently is kept. Idempotent. Requires feature level 6.
+    more recently is kept. Idempotent.
     """
 
 class BackupsAsyncStub:
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
-    these requests. They require feature level 3.
+    these requests.
     """
 
     ExportPartition: grpc.aio.UnaryUnaryMultiCallable[
@@ -176,7 +176,7 @@ class BackupsAsyncStub:
         weft.v1.backups_pb2.TakeCutRequest,
         weft.v1.backups_pb2.Cut,
     ]
-    """The methods below require feature level 5, and permission to administer the cluster.
+    """The methods below require permission to administer the cluster.
 
     Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
     Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
@@ -224,14 +224,14 @@ class BackupsAsyncStub:
         weft.v1.backups_pb2.RecordBackupRequest,
         weft.v1.backups_pb2.RecordBackupResponse,
     ]
-    """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
+    """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`."""
 
     RestoreTopics: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.backups_pb2.RestoreTopicsRequest,
         weft.v1.backups_pb2.RestoreTopicsResponse,
     ]
     """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
-    them, it creates none. Requires feature level 6.
+    them, it creates none.
     """
 
     ChangeMirror: grpc.aio.UnaryUnaryMultiCallable[
@@ -260,19 +260,19 @@ class BackupsAsyncStub:
         weft.v1.backups_pb2.ExportProducersRequest,
         weft.v1.backups_pb2.NamedProducers,
     ]
-    """Returns one page of the named producers. Requires feature level 6."""
+    """Returns one page of the named producers."""
 
     RestoreTransactionalIds: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.backups_pb2.RestoreTransactionalIdsRequest,
         weft.v1.backups_pb2.RestoreTransactionalIdsResponse,
     ]
     """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
-    more recently is kept. Idempotent. Requires feature level 6.
+    more recently is kept. Idempotent.
     """
 
 class BackupsServicer(metaclass=abc.ABCMeta):
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
-    these requests. They require feature level 3.
+    these requests.
     """
 
     @abc.abstractmethod
@@ -310,7 +310,7 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         request: weft.v1.backups_pb2.TakeCutRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.backups_pb2.Cut, collections.abc.Awaitable[weft.v1.backups_pb2.Cut]]:
-        """The methods below require feature level 5, and permission to administer the cluster.
+        """The methods below require permission to administer the cluster.
 
         Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
         Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
@@ -370,7 +370,7 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         request: weft.v1.backups_pb2.RecordBackupRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.backups_pb2.RecordBackupResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RecordBackupResponse]]:
-        """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
+        """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`."""
 
     @abc.abstractmethod
     def RestoreTopics(
@@ -379,7 +379,7 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.backups_pb2.RestoreTopicsResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTopicsResponse]]:
         """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
-        them, it creates none. Requires feature level 6.
+        them, it creates none.
         """
 
     @abc.abstractmethod
@@ -416,7 +416,7 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         request: weft.v1.backups_pb2.ExportProducersRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.backups_pb2.NamedProducers, collections.abc.Awaitable[weft.v1.backups_pb2.NamedProducers]]:
-        """Returns one page of the named producers. Requires feature level 6."""
+        """Returns one page of the named producers."""
 
     @abc.abstractmethod
     def RestoreTransactionalIds(
@@ -425,7 +425,7 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.backups_pb2.RestoreTransactionalIdsResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTransactionalIdsResponse]]:
         """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
-        more recently is kept. Idempotent. Requires feature level 6.
+        more recently is kept. Idempotent.
         """
 
 def add_BackupsServicer_to_server(servicer: BackupsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

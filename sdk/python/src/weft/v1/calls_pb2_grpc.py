@@ -7,7 +7,7 @@ from weft.v1 import calls_pb2 as weft_dot_v1_dot_calls__pb2
 
 class CallsStub(object):
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
-    these requests. They require feature level 4, and a service whose policy has `durable` set.
+    these requests. They require a service whose policy has `durable` set.
     """
 
     def __init__(self, channel):
@@ -45,7 +45,7 @@ class CallsStub(object):
 
 class CallsServicer(object):
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
-    these requests. They require feature level 4, and a service whose policy has `durable` set.
+    these requests. They require a service whose policy has `durable` set.
     """
 
     def SubmitCall(self, request, context):
@@ -81,7 +81,7 @@ class CallsServicer(object):
 
     def RedriveCall(self, request, context):
         """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-        cluster administrators. Requires feature level 5.
+        cluster administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -124,7 +124,7 @@ def add_CallsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Calls(object):
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
-    these requests. They require feature level 4, and a service whose policy has `durable` set.
+    these requests. They require a service whose policy has `durable` set.
     """
 
     @staticmethod

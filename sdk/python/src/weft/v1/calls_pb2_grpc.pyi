@@ -19,7 +19,7 @@ class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type:
 
 class CallsStub:
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
-    these requests. They require feature level 4, and a service whose policy has `durable` set.
+    these requests. They require a service whose policy has `durable` set.
     """
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
@@ -58,12 +58,12 @@ class CallsStub:
         weft.v1.calls_pb2.QueuedCall,
     ]
     """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-    cluster administrators. Requires feature level 5.
+    cluster administrators.
     """
 
 class CallsAsyncStub:
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
-    these requests. They require feature level 4, and a service whose policy has `durable` set.
+    these requests. They require a service whose policy has `durable` set.
     """
 
     SubmitCall: grpc.aio.UnaryUnaryMultiCallable[
@@ -101,12 +101,12 @@ class CallsAsyncStub:
         weft.v1.calls_pb2.QueuedCall,
     ]
     """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-    cluster administrators. Requires feature level 5.
+    cluster administrators.
     """
 
 class CallsServicer(metaclass=abc.ABCMeta):
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
-    these requests. They require feature level 4, and a service whose policy has `durable` set.
+    these requests. They require a service whose policy has `durable` set.
     """
 
     @abc.abstractmethod
@@ -154,7 +154,7 @@ class CallsServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.calls_pb2.QueuedCall, collections.abc.Awaitable[weft.v1.calls_pb2.QueuedCall]]:
         """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-        cluster administrators. Requires feature level 5.
+        cluster administrators.
         """
 
 def add_CallsServicer_to_server(servicer: CallsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

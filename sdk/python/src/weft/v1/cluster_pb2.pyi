@@ -173,9 +173,7 @@ class _MirrorPromotionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper
     MIRROR_PROMOTION_ALL_EVENTS: _MirrorPromotion.ValueType  # 3
     """Events after the last checkpoint are kept."""
     MIRROR_PROMOTION_PARTIAL_CUT: _MirrorPromotion.ValueType  # 4
-    """The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT. Requires
-    feature level 6.
-    """
+    """The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT."""
 
 class MirrorPromotion(_MirrorPromotion, metaclass=_MirrorPromotionEnumTypeWrapper): ...
 
@@ -187,9 +185,7 @@ MIRROR_PROMOTION_LAST_CUT: MirrorPromotion.ValueType  # 2
 MIRROR_PROMOTION_ALL_EVENTS: MirrorPromotion.ValueType  # 3
 """Events after the last checkpoint are kept."""
 MIRROR_PROMOTION_PARTIAL_CUT: MirrorPromotion.ValueType  # 4
-"""The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT. Requires
-feature level 6.
-"""
+"""The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT."""
 global___MirrorPromotion = MirrorPromotion
 
 class _OnRedirect:
@@ -754,10 +750,7 @@ class MirrorStatus(google.protobuf.message.Message):
 
     @property
     def round(self) -> global___MirrorRound:
-        """The fields below require feature level 6.
-
-        The state of the topics after the last round.
-        """
+        """The state of the topics after the last round."""
 
     @property
     def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorGap]:
@@ -1297,9 +1290,7 @@ class WatchMembersResponse(google.protobuf.message.Message):
     heartbeat: builtins.bool
     """True in a heartbeat, which lists no members."""
     heartbeat_ms: builtins.int
-    """The requested `heartbeat_ms`. A node of an earlier release returns 0, and supports neither heartbeats nor
-    `PublishBatches`.
-    """
+    """The requested `heartbeat_ms`."""
     @property
     def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Member]: ...
     def __init__(

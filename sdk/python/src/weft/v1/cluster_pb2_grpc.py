@@ -173,7 +173,7 @@ class ClusterServicer(object):
 
     def Rebalance(self, request, context):
         """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
-        GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
+        GetStatus shows the progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

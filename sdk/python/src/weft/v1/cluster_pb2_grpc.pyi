@@ -92,7 +92,7 @@ class ClusterStub:
         weft.v1.cluster_pb2.RebalanceResponse,
     ]
     """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
-    GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
+    GetStatus shows the progress.
     """
 
     StartScrub: grpc.UnaryUnaryMultiCallable[
@@ -211,7 +211,7 @@ class ClusterAsyncStub:
         weft.v1.cluster_pb2.RebalanceResponse,
     ]
     """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
-    GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
+    GetStatus shows the progress.
     """
 
     StartScrub: grpc.aio.UnaryUnaryMultiCallable[
@@ -350,7 +350,7 @@ class ClusterServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.cluster_pb2.RebalanceResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.RebalanceResponse]]:
         """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
-        GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
+        GetStatus shows the progress.
         """
 
     @abc.abstractmethod

@@ -223,6 +223,7 @@ class Error(google.protobuf.message.Message):
     LIMIT_MAX_FIELD_NUMBER: builtins.int
     RETRY_AFTER_MS_FIELD_NUMBER: builtins.int
     EVENT_INDEX_FIELD_NUMBER: builtins.int
+    LOST_FIELD_NUMBER: builtins.int
     code: global___ErrorCode.ValueType
     message: builtins.str
     """A human-readable sentence."""
@@ -241,6 +242,12 @@ class Error(google.protobuf.message.Message):
     """
     event_index: builtins.int
     """If one event caused the rejection of a whole batch, its zero-based index."""
+    @property
+    def lost(self) -> global___LostEvents:
+        """With CORRUPT, the requested events of which no replica has an intact copy. In a gRPC status, the ErrorInfo has them
+        as the metadata `lost_partition`, `lost_first`, `lost_last` and `next_page_token`.
+        """
+
     def __init__(
         self,
         *,
@@ -252,9 +259,39 @@ class Error(google.protobuf.message.Message):
         limit_max: builtins.int = ...,
         retry_after_ms: builtins.int = ...,
         event_index: builtins.int | None = ...,
+        lost: global___LostEvents | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_event_index", b"_event_index", "event_index", b"event_index"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_event_index", b"_event_index", "code", b"code", "event_index", b"event_index", "limit", b"limit", "limit_max", b"limit_max", "message", b"message", "owner", b"owner", "retry", b"retry", "retry_after_ms", b"retry_after_ms"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_event_index", b"_event_index", "event_index", b"event_index", "lost", b"lost"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_event_index", b"_event_index", "code", b"code", "event_index", b"event_index", "limit", b"limit", "limit_max", b"limit_max", "lost", b"lost", "message", b"message", "owner", b"owner", "retry", b"retry", "retry_after_ms", b"retry_after_ms"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_event_index", b"_event_index"]) -> typing.Literal["event_index"] | None: ...
 
 global___Error = Error
+
+@typing.final
+class LostEvents(google.protobuf.message.Message):
+    """Consecutive events of a partition that cannot be read."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: builtins.int
+    FIRST_FIELD_NUMBER: builtins.int
+    LAST_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    partition: builtins.int
+    first: builtins.int
+    """The first offset, or the first ticket if the request reads delayed events."""
+    last: builtins.int
+    """The last offset or ticket."""
+    next_page_token: builtins.str
+    """In the error of a list, the `page_token` at which the list continues."""
+    def __init__(
+        self,
+        *,
+        partition: builtins.int = ...,
+        first: builtins.int = ...,
+        last: builtins.int = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["first", b"first", "last", b"last", "next_page_token", b"next_page_token", "partition", b"partition"]) -> None: ...
+
+global___LostEvents = LostEvents

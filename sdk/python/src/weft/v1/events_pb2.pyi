@@ -86,12 +86,10 @@ class _SettlementEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     be delivered stays listed and is not counted in the response.
     """
     SETTLEMENT_RETRY_NOW: _Settlement.ValueType  # 4
-    """Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored.
-    Requires feature level 6.
-    """
+    """Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored."""
     SETTLEMENT_PARK: _Settlement.ValueType  # 5
     """Dead-letters running and retrying events. A consumer that is processing one is not interrupted. Other events are
-    ignored. Requires feature level 6.
+    ignored.
     """
 
 class Settlement(_Settlement, metaclass=_SettlementEnumTypeWrapper): ...
@@ -110,12 +108,10 @@ original at its offset, or is compacted, the copy is delivered under an offset o
 be delivered stays listed and is not counted in the response.
 """
 SETTLEMENT_RETRY_NOW: Settlement.ValueType  # 4
-"""Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored.
-Requires feature level 6.
-"""
+"""Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored."""
 SETTLEMENT_PARK: Settlement.ValueType  # 5
 """Dead-letters running and retrying events. A consumer that is processing one is not interrupted. Other events are
-ignored. Requires feature level 6.
+ignored.
 """
 global___Settlement = Settlement
 
@@ -369,7 +365,6 @@ class Retention(google.protobuf.message.Message):
     compact_within_ms: builtins.int
     """Time after which an event is compacted even if little new data has arrived, in milliseconds: 1,000 to
     315,360,000,000, and at least `compact_after_ms`. 0, the default, means about one day after `compact_after_ms`.
-    Requires feature level 4.
     """
     def __init__(
         self,
@@ -448,7 +443,7 @@ class CreateTopicRequest(google.protobuf.message.Message):
 
     @property
     def kafka_settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
-        """See `Topic.kafka_settings`: at most 4 KiB in total. Requires feature level 4."""
+        """See `Topic.kafka_settings`: at most 4 KiB in total."""
 
     def __init__(
         self,
@@ -502,9 +497,7 @@ class ConfigureTopicRequest(google.protobuf.message.Message):
     namespace: builtins.str
     dedup_window_ms: builtins.int
     event_bytes_max: builtins.int
-    """Maximum size of an encoded event, in bytes. Stored and delayed events are not affected. Lowering it requires feature
-    level 4.
-    """
+    """Maximum size of an encoded event, in bytes. Stored and delayed events are not affected."""
     restored: builtins.bool
     """The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
     without permission to administer the cluster.
@@ -512,13 +505,13 @@ class ConfigureTopicRequest(google.protobuf.message.Message):
     partitions: builtins.int
     """Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
     partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
-    is compacted, deduplicates or stores files. Requires feature level 4.
+    is compacted, deduplicates or stores files.
     """
     @property
     def retention(self) -> global___Retention: ...
     @property
     def kafka_settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
-        """Entries to set in `Topic.kafka_settings`. Requires feature level 4."""
+        """Entries to set in `Topic.kafka_settings`."""
 
     @property
     def removed_kafka_settings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
@@ -907,7 +900,7 @@ class Group(google.protobuf.message.Message):
     """The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none."""
     original_id: builtins.int
     """After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
-    `id`, so that a consumer recognises its group after a switch. Requires feature level 6.
+    `id`, so that a consumer recognises its group after a switch.
     """
     @property
     def settings(self) -> global___GroupSettings:
@@ -993,9 +986,7 @@ class GroupSettings(google.protobuf.message.Message):
     consumers always receive data as published.
     """
     max_concurrent: builtins.int
-    """Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit. This field and the
-    next three require feature level 6.
-    """
+    """Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit."""
     rate_limit: builtins.int
     """Maximum number of deliveries of the whole group per `rate_period_ms`, including redeliveries: 1 to 1,000,000. They
     are spread evenly over the period. Absent or 0 means no limit.
@@ -1943,8 +1934,8 @@ class Event(google.protobuf.message.Message):
     """When the event occurred, as Unix time in milliseconds. If 0, it is set when the event is packed into a batch."""
     ttl_s: builtins.int
     """Time to live in seconds, counted from when the event is stored. Groups skip an expired event; observers still
-    receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event (feature
-    level 4). 0 means no expiry.
+    receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event. 0 means no
+    expiry.
     """
     deliver_at_ms: builtins.int
     """Delays the event until this time, when it gets its offset. Unix time in milliseconds, at most 400 days ahead; 0 or
@@ -1963,9 +1954,8 @@ class Event(google.protobuf.message.Message):
     @property
     def raw_headers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RawHeader]:
         """Headers that keep their order, may repeat a name, and have binary or null values. They are independent of
-        `headers`. Filters do not read them. At most 1,024, of any size; below feature level 4, they count towards the limits
-        of `headers`. If the last one is named `weft-packed-headers`, it holds the remaining headers of a Kafka record, in
-        Kafka's encoding.
+        `headers`. Filters do not read them. At most 1,024, of any size. If the last one is named `weft-packed-headers`, it
+        holds the remaining headers of a Kafka record, in Kafka's encoding.
         """
 
     def __init__(
@@ -2119,7 +2109,7 @@ class GetKeyResponse(google.protobuf.message.Message):
     expires_ms: builtins.int
     """When the value expires, as Unix time in milliseconds by the shard's log time; 0 if it has no time to live."""
     expires_keys: builtins.bool
-    """True if keys with a time to live expire, which requires feature level 4. A lock must not be taken without it."""
+    """Always true. The SDKs of 0.6 take no lock without it."""
     @property
     def latest(self) -> global___StoredEvent:
         """Absent if the key has no event, has expired, or its latest event is a tombstone."""
@@ -2913,7 +2903,7 @@ class SubscribeOpen(google.protobuf.message.Message):
     """
     consumer_name: builtins.str
     """Groups only: a name under which the consumer is listed, such as its host name: up to 128 characters from
-    `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique. Older nodes ignore it.
+    `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique.
     """
     ignores_redirect: builtins.bool
     """Keeps an observer's stream open while the cluster has a redirect. Otherwise it ends after a second, unless `until_end` is set."""
@@ -2936,7 +2926,7 @@ class SubscribeOpen(google.protobuf.message.Message):
     @property
     def claims(self) -> global___Claims:
         """Groups only: the consumer keeps its deliveries when a shard gets a new leader as planned, and when it moves to
-        another stream. Ignored below feature level 6, and by older nodes.
+        another stream.
         """
 
     def __init__(
@@ -3115,8 +3105,7 @@ global___AckFrame = AckFrame
 @typing.final
 class AckPublishFrame(google.protobuf.message.Message):
     """Acks that publish events. The outputs of an ack are published exactly once if the ack takes effect, and never
-    otherwise. Requires feature level 4. Send this frame only if `SubscribeOpened.accepts_outputs` is set: an older node
-    ends the stream instead.
+    otherwise.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -3404,9 +3393,7 @@ class SubscribeOpened(google.protobuf.message.Message):
 
     @property
     def watch(self) -> global___Watch:
-        """With `SubscribeOpen.watch`, the value to send when reconnecting. Absent below feature level 4, where missed
-        deletions are not detected.
-        """
+        """With `SubscribeOpen.watch`, the value to send when reconnecting."""
 
     @property
     def warnings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:

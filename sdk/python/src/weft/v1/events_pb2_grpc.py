@@ -134,7 +134,7 @@ class TopicsServicer(object):
     def TruncateTopic(self, request, context):
         """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
         Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
-        administer the topic, and feature level 4.
+        administer the topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -142,8 +142,7 @@ class TopicsServicer(object):
 
     def AcceptLoss(self, request, context):
         """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
-        FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
-        and feature level 5.
+        FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -194,7 +193,7 @@ class TopicsServicer(object):
 
     def ListPendingEvents(self, request, context):
         """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
-        subscribe to the topic, and feature level 6.
+        subscribe to the topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

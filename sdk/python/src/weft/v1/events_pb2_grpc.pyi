@@ -53,7 +53,7 @@ class TopicsStub:
     ]
     """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
     Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
-    administer the topic, and feature level 4.
+    administer the topic.
     """
 
     AcceptLoss: grpc.UnaryUnaryMultiCallable[
@@ -61,8 +61,7 @@ class TopicsStub:
         weft.v1.events_pb2.AcceptLossResponse,
     ]
     """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
-    FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
-    and feature level 5.
+    FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
     """
 
     DeleteTopic: grpc.UnaryUnaryMultiCallable[
@@ -108,7 +107,7 @@ class TopicsStub:
         weft.v1.events_pb2.ListPendingEventsResponse,
     ]
     """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
-    subscribe to the topic, and feature level 6.
+    subscribe to the topic.
     """
 
     SettleEvents: grpc.UnaryUnaryMultiCallable[
@@ -170,7 +169,7 @@ class TopicsAsyncStub:
     ]
     """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
     Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
-    administer the topic, and feature level 4.
+    administer the topic.
     """
 
     AcceptLoss: grpc.aio.UnaryUnaryMultiCallable[
@@ -178,8 +177,7 @@ class TopicsAsyncStub:
         weft.v1.events_pb2.AcceptLossResponse,
     ]
     """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
-    FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
-    and feature level 5.
+    FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
     """
 
     DeleteTopic: grpc.aio.UnaryUnaryMultiCallable[
@@ -225,7 +223,7 @@ class TopicsAsyncStub:
         weft.v1.events_pb2.ListPendingEventsResponse,
     ]
     """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
-    subscribe to the topic, and feature level 6.
+    subscribe to the topic.
     """
 
     SettleEvents: grpc.aio.UnaryUnaryMultiCallable[
@@ -297,7 +295,7 @@ class TopicsServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[weft.v1.events_pb2.TruncateTopicResponse, collections.abc.Awaitable[weft.v1.events_pb2.TruncateTopicResponse]]:
         """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
         Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
-        administer the topic, and feature level 4.
+        administer the topic.
         """
 
     @abc.abstractmethod
@@ -307,8 +305,7 @@ class TopicsServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.events_pb2.AcceptLossResponse, collections.abc.Awaitable[weft.v1.events_pb2.AcceptLossResponse]]:
         """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
-        FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
-        and feature level 5.
+        FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
         """
 
     @abc.abstractmethod
@@ -368,7 +365,7 @@ class TopicsServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.events_pb2.ListPendingEventsResponse, collections.abc.Awaitable[weft.v1.events_pb2.ListPendingEventsResponse]]:
         """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
-        subscribe to the topic, and feature level 6.
+        subscribe to the topic.
         """
 
     @abc.abstractmethod

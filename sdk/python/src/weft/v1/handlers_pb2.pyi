@@ -40,8 +40,7 @@ class _VerdictEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTy
     """
     VERDICT_PUBLISH: _Verdict.ValueType  # 5
     """Like HANDLED, and `outputs` are published exactly once if the ack takes effect. They are published as the identity
-    `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried. Requires
-    feature level 4; an older node treats this verdict as invalid, and retries the event.
+    `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried.
     """
 
 class Verdict(_Verdict, metaclass=_VerdictEnumTypeWrapper): ...
@@ -60,8 +59,7 @@ FinishEvent restarts the deadline.
 """
 VERDICT_PUBLISH: Verdict.ValueType  # 5
 """Like HANDLED, and `outputs` are published exactly once if the ack takes effect. They are published as the identity
-`handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried. Requires
-feature level 4; an older node treats this verdict as invalid, and retries the event.
+`handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried.
 """
 global___Verdict = Verdict
 
@@ -253,8 +251,8 @@ class BindHandlerRequest(google.protobuf.message.Message):
     group: builtins.str
     service: builtins.str
     """A gRPC service name, "thrift:NAME" for a Thrift service, "http:NAME" for an HTTP service, or the URL of a webhook.
-    The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires feature level 6, and the
-    permission to call its path.
+    The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires the permission to call
+    its path.
     """
     method: builtins.str
     """"Handle" or "HandleBatch" for a gRPC service, "handle" for a Thrift service, the path without its leading slash for
@@ -272,8 +270,7 @@ class BindHandlerRequest(google.protobuf.message.Message):
     def secrets(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Signs the requests to a webhook or an HTTP service as Standard Webhooks specifies, once with each secret. A secret
         is "whsec_" and 24 to 64 random bytes in Base64. Pass one, or two during a rotation. If empty, the group keeps its
-        secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them. Requires feature level 6; an
-        older node ignores this field, so check `Handler.secret_count`.
+        secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them.
         """
 
     def __init__(

@@ -270,7 +270,7 @@ class KafkaGroupSummary(google.protobuf.message.Message):
     members: builtins.int
     """Number of members."""
     commits_in_transactions: builtins.bool
-    """Whether the group's last commit was part of a transaction. Requires feature level 6."""
+    """Whether the group's last commit was part of a transaction."""
     @property
     def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The topics for which the group has committed offsets."""

@@ -7,7 +7,7 @@ from weft.v1 import kafka_pb2 as weft_dot_v1_dot_kafka__pb2
 
 class KafkaGroupsStub(object):
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
-    assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+    assigns whole partitions to its members, and commits one offset per partition.
     """
 
     def __init__(self, channel):
@@ -40,7 +40,7 @@ class KafkaGroupsStub(object):
 
 class KafkaGroupsServicer(object):
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
-    assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+    assigns whole partitions to its members, and commits one offset per partition.
     """
 
     def ListKafkaGroups(self, request, context):
@@ -103,7 +103,7 @@ def add_KafkaGroupsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class KafkaGroups(object):
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
-    assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+    assigns whole partitions to its members, and commits one offset per partition.
     """
 
     @staticmethod
@@ -176,7 +176,7 @@ class KafkaGroups(object):
 
 
 class KafkaTransactionsStub(object):
-    """Administration of the transactions of Kafka producers. Requires feature level 4.
+    """Administration of the transactions of Kafka producers.
     """
 
     def __init__(self, channel):
@@ -198,7 +198,7 @@ class KafkaTransactionsStub(object):
 
 
 class KafkaTransactionsServicer(object):
-    """Administration of the transactions of Kafka producers. Requires feature level 4.
+    """Administration of the transactions of Kafka producers.
     """
 
     def ListKafkaTransactions(self, request, context):
@@ -236,7 +236,7 @@ def add_KafkaTransactionsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class KafkaTransactions(object):
-    """Administration of the transactions of Kafka producers. Requires feature level 4.
+    """Administration of the transactions of Kafka producers.
     """
 
     @staticmethod

@@ -19,7 +19,7 @@ class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type:
 
 class KafkaGroupsStub:
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
-    assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+    assigns whole partitions to its members, and commits one offset per partition.
     """
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
@@ -49,7 +49,7 @@ class KafkaGroupsStub:
 
 class KafkaGroupsAsyncStub:
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
-    assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+    assigns whole partitions to its members, and commits one offset per partition.
     """
 
     ListKafkaGroups: grpc.aio.UnaryUnaryMultiCallable[
@@ -78,7 +78,7 @@ class KafkaGroupsAsyncStub:
 
 class KafkaGroupsServicer(metaclass=abc.ABCMeta):
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
-    assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+    assigns whole partitions to its members, and commits one offset per partition.
     """
 
     @abc.abstractmethod
@@ -116,7 +116,7 @@ class KafkaGroupsServicer(metaclass=abc.ABCMeta):
 def add_KafkaGroupsServicer_to_server(servicer: KafkaGroupsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
 
 class KafkaTransactionsStub:
-    """Administration of the transactions of Kafka producers. Requires feature level 4."""
+    """Administration of the transactions of Kafka producers."""
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
     ListKafkaTransactions: grpc.UnaryUnaryMultiCallable[
@@ -132,7 +132,7 @@ class KafkaTransactionsStub:
     """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none."""
 
 class KafkaTransactionsAsyncStub:
-    """Administration of the transactions of Kafka producers. Requires feature level 4."""
+    """Administration of the transactions of Kafka producers."""
 
     ListKafkaTransactions: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.kafka_pb2.ListKafkaTransactionsRequest,
@@ -147,7 +147,7 @@ class KafkaTransactionsAsyncStub:
     """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none."""
 
 class KafkaTransactionsServicer(metaclass=abc.ABCMeta):
-    """Administration of the transactions of Kafka producers. Requires feature level 4."""
+    """Administration of the transactions of Kafka producers."""
 
     @abc.abstractmethod
     def ListKafkaTransactions(

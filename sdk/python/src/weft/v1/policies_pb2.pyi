@@ -14,7 +14,7 @@ DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
 
 @typing.final
 class Policy(google.protobuf.message.Message):
-    """Call settings of a service, or of some of its methods. All of them require at least feature level 3.
+    """Call settings of a service, or of some of its methods.
 
     For each section, the most specific policy that matches a call and sets the section applies. Limits add up instead:
     a call must pass the `concurrency` and `rate_limits` of every policy that matches it.
@@ -50,16 +50,15 @@ class Policy(google.protobuf.message.Message):
     """
     split_fallback: builtins.bool
     """Whether the other subsets of `split` also take the calls of a subset whose instances are ejected, and its retries.
-    If absent, it is set to true for a new or changed split. A stored split without it has no fallback. Requires
-    feature level 4.
+    If absent, it is set to true for a new or changed split. A stored split without it has no fallback.
     """
     public: builtins.bool
     """HTTP services only: whether anyone may make these calls, also through the public listener. Setting it requires a
-    cluster administrator, and feature level 5.
+    cluster administrator.
     """
     external: builtins.bool
     """Whole service only: whether it belongs to a third party, which must not receive its callers' principals and
-    addresses. Requires feature level 5.
+    addresses.
     """
     @property
     def outlier_detection(self) -> global___OutlierDetection:
@@ -94,13 +93,11 @@ class Policy(google.protobuf.message.Message):
         """Whole service only, with BALANCE_OWNED."""
 
     @property
-    def durable(self) -> global___DurableCalls:
-        """Requires feature level 4."""
-
+    def durable(self) -> global___DurableCalls: ...
     @property
     def aliases(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Whole service only: up to 32 addresses that applications dial to reach it, as host:port in lower case. Setting them
-        requires the admin permission for the service, and feature level 5.
+        requires the admin permission for the service.
         """
 
     def __init__(
@@ -456,7 +453,7 @@ class KeyOwnership(google.protobuf.message.Message):
     """Number of slots that keys are hashed to. 0 selects the default, 256."""
     drain_timeout_ms: builtins.int
     """How long a call may keep running while its slot is moving, in milliseconds: at most one hour. 0 selects the default,
-    10,000. Requires feature level 4.
+    10,000.
     """
     def __init__(
         self,
@@ -501,10 +498,10 @@ class DurableCalls(google.protobuf.message.Message):
     the default, 2,000,000. The largest value in the service's policies applies to all its methods together.
     """
     caller_cookie: builtins.str
-    """The name of a cookie that identifies a caller, together with any `caller_headers`. Requires feature level 5."""
+    """The name of a cookie that identifies a caller, together with any `caller_headers`."""
     caller_claim: builtins.str
     """A claim of the bearer token that identifies a caller, such as "sub". A renewed token gets the stored response only
-    if the node can verify it with `access.jwt`. Requires feature level 5.
+    if the node can verify it with `access.jwt`.
     """
     @property
     def caller_headers(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
@@ -518,7 +515,7 @@ class DurableCalls(google.protobuf.message.Message):
         """The statuses with which an instance reports that a call did not run, named as in `RetryPolicy.statuses`, or "none".
         With the suffix "+retry-after", a status counts only if the response requests a pause. Such a call uses no key. If
         empty, a new window gets "401", "429" and "503+retry-after", or their gRPC equivalents. A stored window without
-        the list has no such statuses. Requires feature level 5.
+        the list has no such statuses.
         """
 
     def __init__(

@@ -208,7 +208,7 @@ class ListSchedulesResponse(google.protobuf.message.Message):
     INTERVAL_MS_MIN_FIELD_NUMBER: builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
     interval_ms_min: builtins.int
-    """The shortest interval between ticks that this node accepts, in milliseconds. 0 from earlier releases."""
+    """The shortest interval between ticks that this node accepts, in milliseconds."""
     next_page_token: builtins.str
     """The `page_token` of the next page; empty on the last page."""
     @property

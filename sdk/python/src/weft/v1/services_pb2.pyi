@@ -46,7 +46,7 @@ class _BalanceEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTy
     """
     BALANCE_OWNED: _Balance.ValueType  # 6
     """Gives each key exactly one owning instance at a time. Every call needs a key, and reaches the instance with the
-    headers `weft-slot` and `weft-epoch`. Requires feature level 3.
+    headers `weft-slot` and `weft-epoch`.
     """
 
 class Balance(_Balance, metaclass=_BalanceEnumTypeWrapper):
@@ -72,7 +72,7 @@ LEAST_REQUEST.
 """
 BALANCE_OWNED: Balance.ValueType  # 6
 """Gives each key exactly one owning instance at a time. Every call needs a key, and reaches the instance with the
-headers `weft-slot` and `weft-epoch`. Requires feature level 3.
+headers `weft-slot` and `weft-epoch`.
 """
 global___Balance = Balance
 
@@ -121,9 +121,9 @@ class _ThriftTransportEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper
     THRIFT_TRANSPORT_HTTP: _ThriftTransport.ValueType  # 4
     """One HTTP POST per call."""
     THRIFT_TRANSPORT_HEADER_HTTP: _ThriftTransport.ValueType  # 5
-    """One HTTP POST per call, whose body is a THeader frame. Requires feature level 3."""
+    """One HTTP POST per call, whose body is a THeader frame."""
     THRIFT_TRANSPORT_ZLIB: _ThriftTransport.ValueType  # 6
-    """TZlibTransport on a socket: the connection is one zlib stream. Like the following values, it requires feature level 6."""
+    """TZlibTransport on a socket: the connection is one zlib stream."""
     THRIFT_TRANSPORT_FRAMED_ZLIB: _ThriftTransport.ValueType  # 7
     """TFramedTransport on TZlibTransport: the zlib stream contains frames."""
     THRIFT_TRANSPORT_HEADER_ZLIB: _ThriftTransport.ValueType  # 8
@@ -144,9 +144,9 @@ THRIFT_TRANSPORT_HEADER: ThriftTransport.ValueType  # 3
 THRIFT_TRANSPORT_HTTP: ThriftTransport.ValueType  # 4
 """One HTTP POST per call."""
 THRIFT_TRANSPORT_HEADER_HTTP: ThriftTransport.ValueType  # 5
-"""One HTTP POST per call, whose body is a THeader frame. Requires feature level 3."""
+"""One HTTP POST per call, whose body is a THeader frame."""
 THRIFT_TRANSPORT_ZLIB: ThriftTransport.ValueType  # 6
-"""TZlibTransport on a socket: the connection is one zlib stream. Like the following values, it requires feature level 6."""
+"""TZlibTransport on a socket: the connection is one zlib stream."""
 THRIFT_TRANSPORT_FRAMED_ZLIB: ThriftTransport.ValueType  # 7
 """TFramedTransport on TZlibTransport: the zlib stream contains frames."""
 THRIFT_TRANSPORT_HEADER_ZLIB: ThriftTransport.ValueType  # 8
@@ -564,7 +564,7 @@ class ConfigureServiceRequest(google.protobuf.message.Message):
     set_policies: builtins.bool
     create: builtins.bool
     """Creates the service if it does not exist, so that it can be configured before its first instance registers, and
-    sets `Service.retained`. This field, `grpc_services` and the fields for policies require feature level 3.
+    sets `Service.retained`.
     """
     allow_empty_subsets: builtins.bool
     """Accepts new subsets that match no registered instance. `create` implies this for a service without instances."""
@@ -584,7 +584,7 @@ class ConfigureServiceRequest(google.protobuf.message.Message):
 
     @property
     def oneway_methods(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """Thrift services only. Replaces the list if `set_oneway_methods` is true, which requires feature level 3."""
+        """Thrift services only. Replaces the list if `set_oneway_methods` is true."""
 
     @property
     def policies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[weft.v1.policies_pb2.Policy]:
@@ -779,7 +779,7 @@ class Instance(google.protobuf.message.Message):
     """When the health status last changed, as Unix time in milliseconds; 0 if unknown."""
     busy: builtins.bool
     """Whether its health checks connect but time out. A busy instance is not `healthy`, but receives the calls for which
-    no healthy instance is eligible. Requires feature level 6.
+    no healthy instance is eligible.
     """
     draining: builtins.bool
     """Whether it is shutting down, as the metadata key `weft.draining` declares. It receives calls as a busy one does."""

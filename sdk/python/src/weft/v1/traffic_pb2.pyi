@@ -318,7 +318,6 @@ class ServiceTraffic(google.protobuf.message.Message):
     def routes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedTraffic]:
         """Calls by route, sorted by name. Unless the request names a service, only failing routes are listed. A route is
         "shop.Cart/Get" for gRPC and Thrift. For HTTP it is the method and a path template, such as "GET /cart/*".
-        Below feature level 4, `routes` and `callers` cover only the responding node.
         """
 
     @property
@@ -366,9 +365,9 @@ class NamedTraffic(google.protobuf.message.Message):
     failing: builtins.bool
     """Whether at least 5 calls, and at least 5% of all, failed. False for a route if its instances explain that."""
     encryption: global___Encryption.ValueType
-    """Callers only: which connections of the latest calls used TLS. Requires feature level 5."""
+    """Callers only: which connections of the latest calls used TLS."""
     open: builtins.int
-    """Callers only: the number of calls, streams and TCP connections in progress. Requires feature level 5."""
+    """Callers only: the number of calls, streams and TCP connections in progress."""
     @property
     def stats(self) -> global___TrafficStats: ...
     def __init__(

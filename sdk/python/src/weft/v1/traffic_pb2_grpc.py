@@ -6,8 +6,7 @@ from weft.v1 import traffic_pb2 as weft_dot_v1_dot_traffic__pb2
 
 
 class TrafficStub(object):
-    """Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
-    the responding node's own calls are included.
+    """Reports the calls to services, summed over all nodes. Any node can serve these requests.
     """
 
     def __init__(self, channel):
@@ -39,8 +38,7 @@ class TrafficStub(object):
 
 
 class TrafficServicer(object):
-    """Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
-    the responding node's own calls are included.
+    """Reports the calls to services, summed over all nodes. Any node can serve these requests.
     """
 
     def GetTraffic(self, request, context):
@@ -60,15 +58,15 @@ class TrafficServicer(object):
 
     def SuggestRoles(self, request, context):
         """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
-        administrator, enforced access control and feature level 5.
+        administrator and enforced access control.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTrialDenials(self, request, context):
-        """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
-        access control and feature level 6.
+        """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
+        enforced access control.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -105,8 +103,7 @@ def add_TrafficServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Traffic(object):
-    """Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
-    the responding node's own calls are included.
+    """Reports the calls to services, summed over all nodes. Any node can serve these requests.
     """
 
     @staticmethod

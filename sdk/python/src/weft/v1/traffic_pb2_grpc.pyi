@@ -18,9 +18,7 @@ class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type:
     ...
 
 class TrafficStub:
-    """Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
-    the responding node's own calls are included.
-    """
+    """Reports the calls to services, summed over all nodes. Any node can serve these requests."""
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
     GetTraffic: grpc.UnaryUnaryMultiCallable[
@@ -42,21 +40,19 @@ class TrafficStub:
         weft.v1.traffic_pb2.SuggestedRoles,
     ]
     """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
-    administrator, enforced access control and feature level 5.
+    administrator and enforced access control.
     """
 
     ListTrialDenials: grpc.UnaryUnaryMultiCallable[
         weft.v1.traffic_pb2.ListTrialDenialsRequest,
         weft.v1.traffic_pb2.TrialDenials,
     ]
-    """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
-    access control and feature level 6.
+    """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
+    enforced access control.
     """
 
 class TrafficAsyncStub:
-    """Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
-    the responding node's own calls are included.
-    """
+    """Reports the calls to services, summed over all nodes. Any node can serve these requests."""
 
     GetTraffic: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.traffic_pb2.GetTrafficRequest,
@@ -77,21 +73,19 @@ class TrafficAsyncStub:
         weft.v1.traffic_pb2.SuggestedRoles,
     ]
     """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
-    administrator, enforced access control and feature level 5.
+    administrator and enforced access control.
     """
 
     ListTrialDenials: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.traffic_pb2.ListTrialDenialsRequest,
         weft.v1.traffic_pb2.TrialDenials,
     ]
-    """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
-    access control and feature level 6.
+    """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
+    enforced access control.
     """
 
 class TrafficServicer(metaclass=abc.ABCMeta):
-    """Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
-    the responding node's own calls are included.
-    """
+    """Reports the calls to services, summed over all nodes. Any node can serve these requests."""
 
     @abc.abstractmethod
     def GetTraffic(
@@ -118,7 +112,7 @@ class TrafficServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.traffic_pb2.SuggestedRoles, collections.abc.Awaitable[weft.v1.traffic_pb2.SuggestedRoles]]:
         """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
-        administrator, enforced access control and feature level 5.
+        administrator and enforced access control.
         """
 
     @abc.abstractmethod
@@ -127,8 +121,8 @@ class TrafficServicer(metaclass=abc.ABCMeta):
         request: weft.v1.traffic_pb2.ListTrialDenialsRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.traffic_pb2.TrialDenials, collections.abc.Awaitable[weft.v1.traffic_pb2.TrialDenials]]:
-        """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
-        access control and feature level 6.
+        """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
+        enforced access control.
         """
 
 def add_TrafficServicer_to_server(servicer: TrafficServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

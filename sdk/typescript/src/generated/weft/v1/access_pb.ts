@@ -52,8 +52,7 @@ export type Role = Message<"weft.v1.Role"> & {
 
   /**
    * Limits the `call` permission to these methods; empty permits all. For gRPC and Thrift, a method name such as "Get" or
-   * "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart". Requires feature
-   * level 3.
+   * "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart".
    *
    * @generated from field: repeated string methods = 6;
    */
@@ -61,7 +60,7 @@ export type Role = Message<"weft.v1.Role"> & {
 
   /**
    * A trial role grants nothing. Nodes record the permitted requests of its holders that their trial roles alone would
-   * not allow, and `Traffic.ListTrialDenials` returns them. Requires feature level 6.
+   * not allow, and `Traffic.ListTrialDenials` returns them.
    *
    * @generated from field: bool trial = 7;
    */
@@ -654,7 +653,7 @@ export type SavedUser = Message<"weft.v1.SavedUser"> & {
 
   /**
    * The credentials were set one at a time, as Kafka's tools do. Otherwise they are one password, so changing or removing
-   * one of them removes the other. Requires feature level 6.
+   * one of them removes the other.
    *
    * @generated from field: bool has_separate_passwords = 5;
    */
@@ -881,7 +880,7 @@ export enum Permission {
   ADMIN = 5,
 
   /**
-   * Stream summaries of a service's calls. Requires feature level 3.
+   * Stream summaries of a service's calls.
    *
    * @generated from enum value: PERMISSION_TAP = 6;
    */
@@ -889,7 +888,6 @@ export enum Permission {
 
   /**
    * Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
-   * Requires feature level 5.
    *
    * @generated from enum value: PERMISSION_SERVE = 7;
    */
@@ -1033,7 +1031,7 @@ export const Access: GenService<{
   },
   /**
    * Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
-   * the password. Open connections stay open. Requires feature level 5.
+   * the password. Open connections stay open.
    *
    * @generated from rpc weft.v1.Access.SetUser
    */
@@ -1074,7 +1072,7 @@ export const Access: GenService<{
   },
   /**
    * Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
-   * deleted or whose name exists. Requires feature level 5.
+   * deleted or whose name exists.
    *
    * @generated from rpc weft.v1.Access.RestoreUsers
    */

@@ -236,7 +236,7 @@ export type RestoreTopicRequest = Message<"weft.v1.RestoreTopicRequest"> & {
   partitioner: Partitioner;
 
   /**
-   * See `Topic.earlier_partitions`. Requires feature level 4.
+   * See `Topic.earlier_partitions`.
    *
    * @generated from field: repeated uint32 earlier_partitions = 190;
    */
@@ -404,8 +404,8 @@ export const RestoredTicksSchema: GenMessage<RestoredTicks> = /*@__PURE__*/
 
 /**
  * A part of a partition's backup: at most 4,096 batches, together no larger than the largest packed batch. A chunk with
- * only a `source` stores nothing, and can be used to read the progress. From feature level 4 on, any chunk for an empty
- * partition makes it leave a gap in its offsets before the first event that is published.
+ * only a `source` stores nothing, and can be used to read the progress. Any chunk for an empty partition makes it leave
+ * a gap in its offsets before the first event that is published.
  *
  * @generated from message weft.v1.RestoreChunk
  */
@@ -456,7 +456,7 @@ export type RestoreChunk = Message<"weft.v1.RestoreChunk"> & {
 
   /**
    * If higher than the end of the restored events, the partition ends here, and the offsets between have no events. For
-   * the last chunk. Requires feature level 5.
+   * the last chunk.
    *
    * @generated from field: uint64 end_offset = 7;
    */
@@ -1320,7 +1320,7 @@ export type ChangeMirrorResponse = Message<"weft.v1.ChangeMirrorResponse"> & {
   offsetFloor: bigint;
 
   /**
-   * The redirect with which the source can send its clients to this cluster. Absent below feature level 6.
+   * The redirect with which the source can send its clients to this cluster.
    *
    * @generated from field: weft.v1.ClusterRedirect redirect = 4;
    */
@@ -1490,7 +1490,7 @@ export type MirrorReport = Message<"weft.v1.MirrorReport"> & {
   ageMs: bigint;
 
   /**
-   * The round that has ended in that epoch. Requires feature level 6.
+   * The round that has ended in that epoch.
    *
    * @generated from field: weft.v1.MirrorRound round = 6;
    */
@@ -1566,14 +1566,14 @@ export type MirroredTopic = Message<"weft.v1.MirroredTopic"> & {
   offsetFloor: bigint;
 
   /**
-   * The topic that was copied first. A new copy takes its Kafka topic ID, from feature level 6.
+   * The topic that was copied first. A new copy takes its Kafka topic ID.
    *
    * @generated from field: weft.v1.TopicOrigin origin = 6;
    */
   origin?: TopicOrigin | undefined;
 
   /**
-   * See `PartitionExport`. From feature level 6, a promotion continues above it.
+   * See `PartitionExport`. A promotion continues above it.
    *
    * @generated from field: uint32 first_epoch = 7;
    */
@@ -1757,7 +1757,7 @@ export type MirrorStep = Message<"weft.v1.MirrorStep"> & {
   isFinal: boolean;
 
   /**
-   * `CutSession.state` of the sessions to continue. Requires feature level 6.
+   * `CutSession.state` of the sessions to continue.
    *
    * @generated from field: repeated bytes sessions = 7;
    */
@@ -1892,7 +1892,7 @@ export type SetWriteModeRequest = Message<"weft.v1.SetWriteModeRequest"> & {
 
   /**
    * The switch that makes the request. While another or a later switch restricts the cluster, the request fails with
-   * FAILED_PRECONDITION. If absent, the request applies whichever switch that is. Requires feature level 6.
+   * FAILED_PRECONDITION. If absent, the request applies whichever switch that is.
    *
    * @generated from field: weft.v1.SwitchId switch_id = 2;
    */
@@ -1900,7 +1900,7 @@ export type SetWriteModeRequest = Message<"weft.v1.SetWriteModeRequest"> & {
 
   /**
    * Sends the cluster's clients to the standby, instead of changing the mode. Fails with FAILED_PRECONDITION unless that
-   * switch has sealed the cluster. A request that allows writes ends the redirect. Requires feature level 6.
+   * switch has sealed the cluster. A request that allows writes ends the redirect.
    *
    * @generated from field: weft.v1.ClusterRedirect redirect = 3;
    */
@@ -2064,7 +2064,7 @@ export const RestoreTransactionalIdsResponseSchema: GenMessage<RestoreTransactio
 
 /**
  * The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
- * these requests. They require feature level 3.
+ * these requests.
  *
  * @generated from service weft.v1.Backups
  */
@@ -2168,7 +2168,7 @@ export const Backups: GenService<{
     output: typeof RestoreTokensResponseSchema;
   },
   /**
-   * Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
+   * Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`.
    *
    * @generated from rpc weft.v1.Backups.RecordBackup
    */
@@ -2179,7 +2179,7 @@ export const Backups: GenService<{
   },
   /**
    * Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
-   * them, it creates none. Requires feature level 6.
+   * them, it creates none.
    *
    * @generated from rpc weft.v1.Backups.RestoreTopics
    */
@@ -2221,7 +2221,7 @@ export const Backups: GenService<{
     output: typeof SetWriteModeResponseSchema;
   },
   /**
-   * Returns one page of the named producers. Requires feature level 6.
+   * Returns one page of the named producers.
    *
    * @generated from rpc weft.v1.Backups.ExportProducers
    */
@@ -2232,7 +2232,7 @@ export const Backups: GenService<{
   },
   /**
    * Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
-   * more recently is kept. Idempotent. Requires feature level 6.
+   * more recently is kept. Idempotent.
    *
    * @generated from rpc weft.v1.Backups.RestoreTransactionalIds
    */

@@ -427,7 +427,7 @@ export const CallStateSchema: GenEnum<CallState> = /*@__PURE__*/
 
 /**
  * Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
- * these requests. They require feature level 4, and a service whose policy has `durable` set.
+ * these requests. They require a service whose policy has `durable` set.
  *
  * @generated from service weft.v1.Calls
  */
@@ -477,7 +477,7 @@ export const Calls: GenService<{
   },
   /**
    * Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-   * cluster administrators. Requires feature level 5.
+   * cluster administrators.
    *
    * @generated from rpc weft.v1.Calls.RedriveCall
    */

@@ -1437,8 +1437,7 @@ export type WatchMembersResponse = Message<"weft.v1.WatchMembersResponse"> & {
   heartbeat: boolean;
 
   /**
-   * The requested `heartbeat_ms`. A node of an earlier release returns 0, and supports neither heartbeats nor
-   * `PublishBatches`.
+   * The requested `heartbeat_ms`.
    *
    * @generated from field: uint32 heartbeat_ms = 3;
    */
@@ -1880,8 +1879,7 @@ export enum MirrorPromotion {
   ALL_EVENTS = 3,
 
   /**
-   * The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT. Requires
-   * feature level 6.
+   * The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT.
    *
    * @generated from enum value: MIRROR_PROMOTION_PARTIAL_CUT = 4;
    */
@@ -2033,7 +2031,7 @@ export const Cluster: GenService<{
   },
   /**
    * Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
-   * GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
+   * GetStatus shows the progress.
    *
    * @generated from rpc weft.v1.Cluster.Rebalance
    */

@@ -187,7 +187,6 @@ export type Retention = Message<"weft.v1.Retention"> & {
   /**
    * Time after which an event is compacted even if little new data has arrived, in milliseconds: 1,000 to
    * 315,360,000,000, and at least `compact_after_ms`. 0, the default, means about one day after `compact_after_ms`.
-   * Requires feature level 4.
    *
    * @generated from field: optional uint64 compact_within_ms = 7;
    */
@@ -254,7 +253,7 @@ export type CreateTopicRequest = Message<"weft.v1.CreateTopicRequest"> & {
   partitioner: Partitioner;
 
   /**
-   * See `Topic.kafka_settings`: at most 4 KiB in total. Requires feature level 4.
+   * See `Topic.kafka_settings`: at most 4 KiB in total.
    *
    * @generated from field: map<string, string> kafka_settings = 192;
    */
@@ -290,8 +289,7 @@ export type ConfigureTopicRequest = Message<"weft.v1.ConfigureTopicRequest"> & {
   dedupWindowMs?: number | undefined;
 
   /**
-   * Maximum size of an encoded event, in bytes. Stored and delayed events are not affected. Lowering it requires feature
-   * level 4.
+   * Maximum size of an encoded event, in bytes. Stored and delayed events are not affected.
    *
    * @generated from field: optional uint32 event_bytes_max = 5;
    */
@@ -313,14 +311,14 @@ export type ConfigureTopicRequest = Message<"weft.v1.ConfigureTopicRequest"> & {
   /**
    * Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
    * partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
-   * is compacted, deduplicates or stores files. Requires feature level 4.
+   * is compacted, deduplicates or stores files.
    *
    * @generated from field: optional uint32 partitions = 190;
    */
   partitions?: number | undefined;
 
   /**
-   * Entries to set in `Topic.kafka_settings`. Requires feature level 4.
+   * Entries to set in `Topic.kafka_settings`.
    *
    * @generated from field: map<string, string> kafka_settings = 192;
    */
@@ -813,7 +811,7 @@ export type Group = Message<"weft.v1.Group"> & {
 
   /**
    * After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
-   * `id`, so that a consumer recognises its group after a switch. Requires feature level 6.
+   * `id`, so that a consumer recognises its group after a switch.
    *
    * @generated from field: uint32 original_id = 340;
    */
@@ -927,8 +925,7 @@ export type GroupSettings = Message<"weft.v1.GroupSettings"> & {
   accept?: string | undefined;
 
   /**
-   * Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit. This field and the
-   * next three require feature level 6.
+   * Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit.
    *
    * @generated from field: optional uint32 max_concurrent = 72;
    */
@@ -2114,8 +2111,8 @@ export type Event = Message<"weft.v1.Event"> & {
 
   /**
    * Time to live in seconds, counted from when the event is stored. Groups skip an expired event; observers still
-   * receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event (feature
-   * level 4). 0 means no expiry.
+   * receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event. 0 means no
+   * expiry.
    *
    * @generated from field: uint32 ttl_s = 60;
    */
@@ -2146,9 +2143,8 @@ export type Event = Message<"weft.v1.Event"> & {
 
   /**
    * Headers that keep their order, may repeat a name, and have binary or null values. They are independent of
-   * `headers`. Filters do not read them. At most 1,024, of any size; below feature level 4, they count towards the limits
-   * of `headers`. If the last one is named `weft-packed-headers`, it holds the remaining headers of a Kafka record, in
-   * Kafka's encoding.
+   * `headers`. Filters do not read them. At most 1,024, of any size. If the last one is named `weft-packed-headers`, it
+   * holds the remaining headers of a Kafka record, in Kafka's encoding.
    *
    * @generated from field: repeated weft.v1.RawHeader raw_headers = 132;
    */
@@ -2318,7 +2314,7 @@ export type GetKeyResponse = Message<"weft.v1.GetKeyResponse"> & {
   expiresMs: bigint;
 
   /**
-   * True if keys with a time to live expire, which requires feature level 4. A lock must not be taken without it.
+   * Always true. The SDKs of 0.6 take no lock without it.
    *
    * @generated from field: bool expires_keys = 6;
    */
@@ -3343,7 +3339,7 @@ export type SubscribeOpen = Message<"weft.v1.SubscribeOpen"> & {
 
   /**
    * Groups only: the consumer keeps its deliveries when a shard gets a new leader as planned, and when it moves to
-   * another stream. Ignored below feature level 6, and by older nodes.
+   * another stream.
    *
    * @generated from field: weft.v1.Claims claims = 360;
    */
@@ -3351,7 +3347,7 @@ export type SubscribeOpen = Message<"weft.v1.SubscribeOpen"> & {
 
   /**
    * Groups only: a name under which the consumer is listed, such as its host name: up to 128 characters from
-   * `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique. Older nodes ignore it.
+   * `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique.
    *
    * @generated from field: string consumer_name = 361;
    */
@@ -3515,8 +3511,7 @@ export const AckFrameSchema: GenMessage<AckFrame> = /*@__PURE__*/
 
 /**
  * Acks that publish events. The outputs of an ack are published exactly once if the ack takes effect, and never
- * otherwise. Requires feature level 4. Send this frame only if `SubscribeOpened.accepts_outputs` is set: an older node
- * ends the stream instead.
+ * otherwise.
  *
  * @generated from message weft.v1.AckPublishFrame
  */
@@ -3839,8 +3834,7 @@ export type SubscribeOpened = Message<"weft.v1.SubscribeOpened"> & {
   group?: Group | undefined;
 
   /**
-   * With `SubscribeOpen.watch`, the value to send when reconnecting. Absent below feature level 4, where missed
-   * deletions are not detected.
+   * With `SubscribeOpen.watch`, the value to send when reconnecting.
    *
    * @generated from field: weft.v1.Watch watch = 170;
    */
@@ -4181,7 +4175,6 @@ export enum Settlement {
 
   /**
    * Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored.
-   * Requires feature level 6.
    *
    * @generated from enum value: SETTLEMENT_RETRY_NOW = 4;
    */
@@ -4189,7 +4182,7 @@ export enum Settlement {
 
   /**
    * Dead-letters running and retrying events. A consumer that is processing one is not interrupted. Other events are
-   * ignored. Requires feature level 6.
+   * ignored.
    *
    * @generated from enum value: SETTLEMENT_PARK = 5;
    */
@@ -4417,7 +4410,7 @@ export const Topics: GenService<{
   /**
    * Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
    * Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
-   * administer the topic, and feature level 4.
+   * administer the topic.
    *
    * @generated from rpc weft.v1.Topics.TruncateTopic
    */
@@ -4428,8 +4421,7 @@ export const Topics: GenService<{
   },
   /**
    * Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
-   * FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
-   * and feature level 5.
+   * FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
    *
    * @generated from rpc weft.v1.Topics.AcceptLoss
    */
@@ -4501,7 +4493,7 @@ export const Topics: GenService<{
   },
   /**
    * Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
-   * subscribe to the topic, and feature level 6.
+   * subscribe to the topic.
    *
    * @generated from rpc weft.v1.Topics.ListPendingEvents
    */

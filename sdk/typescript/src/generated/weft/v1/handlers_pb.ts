@@ -208,8 +208,8 @@ export type BindHandlerRequest = Message<"weft.v1.BindHandlerRequest"> & {
 
   /**
    * A gRPC service name, "thrift:NAME" for a Thrift service, "http:NAME" for an HTTP service, or the URL of a webhook.
-   * The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires feature level 6, and the
-   * permission to call its path.
+   * The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires the permission to call
+   * its path.
    *
    * @generated from field: string service = 4;
    */
@@ -248,8 +248,7 @@ export type BindHandlerRequest = Message<"weft.v1.BindHandlerRequest"> & {
   /**
    * Signs the requests to a webhook or an HTTP service as Standard Webhooks specifies, once with each secret. A secret
    * is "whsec_" and 24 to 64 random bytes in Base64. Pass one, or two during a rotation. If empty, the group keeps its
-   * secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them. Requires feature level 6; an
-   * older node ignores this field, so check `Handler.secret_count`.
+   * secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them.
    *
    * @generated from field: repeated string secrets = 9;
    */
@@ -511,8 +510,7 @@ export enum Verdict {
 
   /**
    * Like HANDLED, and `outputs` are published exactly once if the ack takes effect. They are published as the identity
-   * `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried. Requires
-   * feature level 4; an older node treats this verdict as invalid, and retries the event.
+   * `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried.
    *
    * @generated from enum value: VERDICT_PUBLISH = 5;
    */

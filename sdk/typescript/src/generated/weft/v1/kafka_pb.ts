@@ -266,7 +266,7 @@ export type KafkaGroupSummary = Message<"weft.v1.KafkaGroupSummary"> & {
   topics: string[];
 
   /**
-   * Whether the group's last commit was part of a transaction. Requires feature level 6.
+   * Whether the group's last commit was part of a transaction.
    *
    * @generated from field: bool commits_in_transactions = 7;
    */
@@ -649,7 +649,7 @@ export const KafkaTransactionStateSchema: GenEnum<KafkaTransactionState> = /*@__
 
 /**
  * Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
- * assigns whole partitions to its members, and commits one offset per partition. Requires feature level 3.
+ * assigns whole partitions to its members, and commits one offset per partition.
  *
  * @generated from service weft.v1.KafkaGroups
  */
@@ -698,7 +698,7 @@ export const KafkaGroups: GenService<{
   serviceDesc(file_weft_v1_kafka, 0);
 
 /**
- * Administration of the transactions of Kafka producers. Requires feature level 4.
+ * Administration of the transactions of Kafka producers.
  *
  * @generated from service weft.v1.KafkaTransactions
  */

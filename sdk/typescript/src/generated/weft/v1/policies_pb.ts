@@ -13,7 +13,7 @@ export const file_weft_v1_policies: GenFile = /*@__PURE__*/
   fileDesc("ChZ3ZWZ0L3YxL3BvbGljaWVzLnByb3RvEgd3ZWZ0LnYxIpQFCgZQb2xpY3kSDgoGbWV0aG9kGAEgASgJEjQKEW91dGxpZXJfZGV0ZWN0aW9uGAIgASgLMhkud2VmdC52MS5PdXRsaWVyRGV0ZWN0aW9uEiMKBXJldHJ5GAMgASgLMhQud2VmdC52MS5SZXRyeVBvbGljeRISCgp0aW1lb3V0X21zGAQgASgNEi4KC2NvbmN1cnJlbmN5GAUgASgLMhkud2VmdC52MS5Db25jdXJyZW5jeUxpbWl0EjAKD2NpcmN1aXRfYnJlYWtlchgGIAEoCzIXLndlZnQudjEuQ2lyY3VpdEJyZWFrZXISJwoLcmF0ZV9saW1pdHMYByADKAsyEi53ZWZ0LnYxLlJhdGVMaW1pdBIjCgVzcGxpdBgIIAMoCzIULndlZnQudjEuU3BsaXRUYXJnZXQSGwoOc3BsaXRfZmFsbGJhY2sYDiABKAhIAIgBARIrCg1oZWFkZXJfcm91dGVzGAkgAygLMhQud2VmdC52MS5IZWFkZXJSb3V0ZRIfCgZtaXJyb3IYCiABKAsyDy53ZWZ0LnYxLk1pcnJvchImCgVmYXVsdBgLIAEoCzIXLndlZnQudjEuRmF1bHRJbmplY3Rpb24SMAoPem9uZV9wcmVmZXJlbmNlGAwgASgLMhcud2VmdC52MS5ab25lUHJlZmVyZW5jZRIoCglvd25lcnNoaXAYDSABKAsyFS53ZWZ0LnYxLktleU93bmVyc2hpcBImCgdkdXJhYmxlGA8gASgLMhUud2VmdC52MS5EdXJhYmxlQ2FsbHMSDwoHYWxpYXNlcxgQIAMoCRIOCgZwdWJsaWMYESABKAgSEAoIZXh0ZXJuYWwYEiABKAhCEQoPX3NwbGl0X2ZhbGxiYWNrIo0BChBPdXRsaWVyRGV0ZWN0aW9uEhAKCGRpc2FibGVkGAEgASgIEhwKFGNvbnNlY3V0aXZlX2ZhaWx1cmVzGAIgASgNEhMKC2VqZWN0aW9uX21zGAMgASgNEhcKD2VqZWN0aW9uX21zX21heBgEIAEoDRIbChNlamVjdGVkX3BlcmNlbnRfbWF4GAUgASgNIn0KC1JldHJ5UG9saWN5EhQKDGF0dGVtcHRzX21heBgBIAEoDRIQCghzdGF0dXNlcxgCIAMoCRIaChJhdHRlbXB0X3RpbWVvdXRfbXMYAyABKA0SEgoKYmFja29mZl9tcxgEIAEoDRIWCg5oZWRnZV9hZnRlcl9tcxgFIAEoDSI/ChBDb25jdXJyZW5jeUxpbWl0EhYKDmNvbmN1cnJlbnRfbWF4GAEgASgNEhMKC3BlbmRpbmdfbWF4GAIgASgNIk0KDkNpcmN1aXRCcmVha2VyEhcKD2ZhaWx1cmVfcGVyY2VudBgBIAEoDRIRCgljYWxsc19taW4YAiABKA0SDwoHb3Blbl9tcxgDIAEoDSI1CglSYXRlTGltaXQSGAoQY2FsbHNfcGVyX3NlY29uZBgBIAEoDRIOCgZjYWxsZXIYAiABKAkiagoGU3Vic2V0Ei8KCG1ldGFkYXRhGAEgAygLMh0ud2VmdC52MS5TdWJzZXQuTWV0YWRhdGFFbnRyeRovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiPwoLU3BsaXRUYXJnZXQSHwoGc3Vic2V0GAEgASgLMg8ud2VmdC52MS5TdWJzZXQSDwoHcGVyY2VudBgCIAEoDSJNCgtIZWFkZXJSb3V0ZRIOCgZoZWFkZXIYASABKAkSDQoFdmFsdWUYAiABKAkSHwoGc3Vic2V0GAMgASgLMg8ud2VmdC52MS5TdWJzZXQiOgoGTWlycm9yEh8KBnN1YnNldBgBIAEoCzIPLndlZnQudjEuU3Vic2V0Eg8KB3BlcmNlbnQYAiABKA0iZAoORmF1bHRJbmplY3Rpb24SEAoIZGVsYXlfbXMYASABKA0SFQoNZGVsYXlfcGVyY2VudBgCIAEoDRIVCg1hYm9ydF9wZXJjZW50GAMgASgNEhIKCmV4cGlyZXNfbXMYBCABKAMiLwoOWm9uZVByZWZlcmVuY2USHQoVYXZhaWxhYmxlX3BlcmNlbnRfbWluGAEgASgNIkcKDEtleU93bmVyc2hpcBIOCgZzZXJpYWwYASABKAgSDQoFc2xvdHMYAiABKA0SGAoQZHJhaW5fdGltZW91dF9tcxgDIAEoDSLMAQoMRHVyYWJsZUNhbGxzEh0KFWlkZW1wb3RlbmN5X3dpbmRvd19tcxgBIAEoDRIUCgxxdWV1ZV90dGxfbXMYAiABKA0SFgoOcXVldWVfZGlzYWJsZWQYAyABKAgSEAoIa2V5c19tYXgYBCABKA0SFgoOY2FsbGVyX2hlYWRlcnMYBSADKAkSFQoNY2FsbGVyX2Nvb2tpZRgGIAEoCRIUCgxjYWxsZXJfY2xhaW0YByABKAkSGAoQbm90X3J1bl9zdGF0dXNlcxgIIAMoCUIyCgd3ZWZ0LnYxQg1Qb2xpY2llc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw");
 
 /**
- * Call settings of a service, or of some of its methods. All of them require at least feature level 3.
+ * Call settings of a service, or of some of its methods.
  *
  * For each section, the most specific policy that matches a call and sets the section applies. Limits add up instead:
  * a call must pass the `concurrency` and `rate_limits` of every policy that matches it.
@@ -74,8 +74,7 @@ export type Policy = Message<"weft.v1.Policy"> & {
 
   /**
    * Whether the other subsets of `split` also take the calls of a subset whose instances are ejected, and its retries.
-   * If absent, it is set to true for a new or changed split. A stored split without it has no fallback. Requires
-   * feature level 4.
+   * If absent, it is set to true for a new or changed split. A stored split without it has no fallback.
    *
    * @generated from field: optional bool split_fallback = 14;
    */
@@ -111,15 +110,13 @@ export type Policy = Message<"weft.v1.Policy"> & {
   ownership?: KeyOwnership | undefined;
 
   /**
-   * Requires feature level 4.
-   *
    * @generated from field: weft.v1.DurableCalls durable = 15;
    */
   durable?: DurableCalls | undefined;
 
   /**
    * Whole service only: up to 32 addresses that applications dial to reach it, as host:port in lower case. Setting them
-   * requires the admin permission for the service, and feature level 5.
+   * requires the admin permission for the service.
    *
    * @generated from field: repeated string aliases = 16;
    */
@@ -127,7 +124,7 @@ export type Policy = Message<"weft.v1.Policy"> & {
 
   /**
    * HTTP services only: whether anyone may make these calls, also through the public listener. Setting it requires a
-   * cluster administrator, and feature level 5.
+   * cluster administrator.
    *
    * @generated from field: bool public = 17;
    */
@@ -135,7 +132,7 @@ export type Policy = Message<"weft.v1.Policy"> & {
 
   /**
    * Whole service only: whether it belongs to a third party, which must not receive its callers' principals and
-   * addresses. Requires feature level 5.
+   * addresses.
    *
    * @generated from field: bool external = 18;
    */
@@ -530,7 +527,7 @@ export type KeyOwnership = Message<"weft.v1.KeyOwnership"> & {
 
   /**
    * How long a call may keep running while its slot is moving, in milliseconds: at most one hour. 0 selects the default,
-   * 10,000. Requires feature level 4.
+   * 10,000.
    *
    * @generated from field: uint32 drain_timeout_ms = 3;
    */
@@ -593,7 +590,7 @@ export type DurableCalls = Message<"weft.v1.DurableCalls"> & {
   callerHeaders: string[];
 
   /**
-   * The name of a cookie that identifies a caller, together with any `caller_headers`. Requires feature level 5.
+   * The name of a cookie that identifies a caller, together with any `caller_headers`.
    *
    * @generated from field: string caller_cookie = 6;
    */
@@ -601,7 +598,7 @@ export type DurableCalls = Message<"weft.v1.DurableCalls"> & {
 
   /**
    * A claim of the bearer token that identifies a caller, such as "sub". A renewed token gets the stored response only
-   * if the node can verify it with `access.jwt`. Requires feature level 5.
+   * if the node can verify it with `access.jwt`.
    *
    * @generated from field: string caller_claim = 7;
    */
@@ -611,7 +608,7 @@ export type DurableCalls = Message<"weft.v1.DurableCalls"> & {
    * The statuses with which an instance reports that a call did not run, named as in `RetryPolicy.statuses`, or "none".
    * With the suffix "+retry-after", a status counts only if the response requests a pause. Such a call uses no key. If
    * empty, a new window gets "401", "429" and "503+retry-after", or their gRPC equivalents. A stored window without
-   * the list has no such statuses. Requires feature level 5.
+   * the list has no such statuses.
    *
    * @generated from field: repeated string not_run_statuses = 8;
    */

@@ -199,7 +199,7 @@ export type ListSchedulesResponse = Message<"weft.v1.ListSchedulesResponse"> & {
   schedules: Schedule[];
 
   /**
-   * The shortest interval between ticks that this node accepts, in milliseconds. 0 from earlier releases.
+   * The shortest interval between ticks that this node accepts, in milliseconds.
    *
    * @generated from field: uint64 interval_ms_min = 2;
    */

@@ -556,7 +556,7 @@ export type ConfigureServiceRequest = Message<"weft.v1.ConfigureServiceRequest">
   timeoutMs?: number | undefined;
 
   /**
-   * Thrift services only. Replaces the list if `set_oneway_methods` is true, which requires feature level 3.
+   * Thrift services only. Replaces the list if `set_oneway_methods` is true.
    *
    * @generated from field: repeated string oneway_methods = 13;
    */
@@ -595,7 +595,7 @@ export type ConfigureServiceRequest = Message<"weft.v1.ConfigureServiceRequest">
 
   /**
    * Creates the service if it does not exist, so that it can be configured before its first instance registers, and
-   * sets `Service.retained`. This field, `grpc_services` and the fields for policies require feature level 3.
+   * sets `Service.retained`.
    *
    * @generated from field: bool create = 19;
    */
@@ -830,7 +830,7 @@ export type Instance = Message<"weft.v1.Instance"> & {
 
   /**
    * Whether its health checks connect but time out. A busy instance is not `healthy`, but receives the calls for which
-   * no healthy instance is eligible. Requires feature level 6.
+   * no healthy instance is eligible.
    *
    * @generated from field: bool busy = 92;
    */
@@ -904,7 +904,7 @@ export enum Balance {
 
   /**
    * Gives each key exactly one owning instance at a time. Every call needs a key, and reaches the instance with the
-   * headers `weft-slot` and `weft-epoch`. Requires feature level 3.
+   * headers `weft-slot` and `weft-epoch`.
    *
    * @generated from enum value: BALANCE_OWNED = 6;
    */
@@ -998,14 +998,14 @@ export enum ThriftTransport {
   HTTP = 4,
 
   /**
-   * One HTTP POST per call, whose body is a THeader frame. Requires feature level 3.
+   * One HTTP POST per call, whose body is a THeader frame.
    *
    * @generated from enum value: THRIFT_TRANSPORT_HEADER_HTTP = 5;
    */
   HEADER_HTTP = 5,
 
   /**
-   * TZlibTransport on a socket: the connection is one zlib stream. Like the following values, it requires feature level 6.
+   * TZlibTransport on a socket: the connection is one zlib stream.
    *
    * @generated from enum value: THRIFT_TRANSPORT_ZLIB = 6;
    */

@@ -347,7 +347,6 @@ export type ServiceTraffic = Message<"weft.v1.ServiceTraffic"> & {
   /**
    * Calls by route, sorted by name. Unless the request names a service, only failing routes are listed. A route is
    * "shop.Cart/Get" for gRPC and Thrift. For HTTP it is the method and a path template, such as "GET /cart/*".
-   * Below feature level 4, `routes` and `callers` cover only the responding node.
    *
    * @generated from field: repeated weft.v1.NamedTraffic routes = 8;
    */
@@ -401,14 +400,14 @@ export type NamedTraffic = Message<"weft.v1.NamedTraffic"> & {
   failing: boolean;
 
   /**
-   * Callers only: which connections of the latest calls used TLS. Requires feature level 5.
+   * Callers only: which connections of the latest calls used TLS.
    *
    * @generated from field: weft.v1.Encryption encryption = 4;
    */
   encryption: Encryption;
 
   /**
-   * Callers only: the number of calls, streams and TCP connections in progress. Requires feature level 5.
+   * Callers only: the number of calls, streams and TCP connections in progress.
    *
    * @generated from field: uint32 open = 5;
    */
@@ -984,8 +983,7 @@ export const CallResultSchema: GenEnum<CallResult> = /*@__PURE__*/
   enumDesc(file_weft_v1_traffic, 1);
 
 /**
- * Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
- * the responding node's own calls are included.
+ * Reports the calls to services, summed over all nodes. Any node can serve these requests.
  *
  * @generated from service weft.v1.Traffic
  */
@@ -1013,7 +1011,7 @@ export const Traffic: GenService<{
   },
   /**
    * Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
-   * administrator, enforced access control and feature level 5.
+   * administrator and enforced access control.
    *
    * @generated from rpc weft.v1.Traffic.SuggestRoles
    */
@@ -1023,8 +1021,8 @@ export const Traffic: GenService<{
     output: typeof SuggestedRolesSchema;
   },
   /**
-   * Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
-   * access control and feature level 6.
+   * Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
+   * enforced access control.
    *
    * @generated from rpc weft.v1.Traffic.ListTrialDenials
    */
