@@ -17,7 +17,8 @@ pub struct ApiConfig {
     pub public_listen: String,
     /// TLS on the public listener.
     pub public_tls: ServerTlsConfig,
-    /// The IP addresses and CIDR ranges whose forwarding headers are kept, or `*` for all.
+    /// The IP addresses and CIDR ranges whose forwarding headers are kept. `*` stands for all clients, except those of
+    /// the public listener.
     pub trusted_proxies: Vec<String>,
     /// Maximum number of connections, including WebSockets over HTTP/2. Further connections get an error and are closed.
     pub connections_max: u32,

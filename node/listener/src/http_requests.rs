@@ -72,12 +72,11 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
-    let has_query_token = match query_token::move_to_header(&mut request) {
-        Ok(moved) => moved,
-        Err(problem) => return problem.into_response(),
-    };
+    if let Err(problem) = query_token::move_to_header(&mut request) {
+        return problem.into_response();
+    }
     peer.origin.rewrite(request.headers_mut());
-    listener.proxies.filter(&mut request, peer.remote.ip(), peer.scheme());
+    listener.proxies.filter(&mut request, &peer.origin, peer.remote.ip(), peer.scheme());
     if let Some(refresh) = listener.access.pending_refresh_for_request(request.headers()) {
         refresh.await;
     }
@@ -85,10 +84,6 @@ where
         Ok(caller) => caller,
         Err(error) => return event_source::rejection(&request, error.into()),
     };
-    if has_query_token {
-        // Without access control, authentication leaves the header in place.
-        request.headers_mut().remove(weft_auth::TOKEN);
-    }
     let within = match peer.origin {
         // An application may pause an upload, as it could without its agent.
         Origin::Agent(_) => listener.config.body_timeout.max(listener.config.idle_timeout),

@@ -179,9 +179,7 @@ impl ClientListener {
         let metrics = ListenerMetrics::with_budget(&budget);
         let proxies =
             proxies::TrustedProxies::parse(&config.trusted_proxies).expect("the configuration has been checked");
-        metrics
-            .trusts_visitors
-            .set((!config.public_listen.is_empty() && proxies == proxies::TrustedProxies::All).into());
+        metrics.trusts_visitors.set((!config.public_listen.is_empty() && proxies.has_all_visitors()).into());
         let inner = ListenerState {
             routes: routes.routes.prepare(),
             calls: routes.calls,

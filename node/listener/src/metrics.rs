@@ -112,7 +112,7 @@ impl ListenerMetrics {
 
     /// Registers the `weft_api_*` metrics.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("weft_api_trusts_visitors", "1 if the public listener accepts forwarding headers from any client, because api.trusted_proxies is not set", self.trusts_visitors.clone());
+        registry.register("weft_api_trusts_visitors", "1 if the public listener accepts forwarding headers from any client, because api.trusted_proxies has a range such as 0.0.0.0/0", self.trusts_visitors.clone());
         registry.register("weft_api_refused", "Number of client connections rejected, by reason", self.refused.clone());
         registry.register(
             "weft_api_ended",

@@ -33,6 +33,7 @@ impl Origin {
         match self {
             Origin::ClientPort => {}
             Origin::PublicPort => {
+                weft_auth::remove_tokens(headers);
                 let is_own = |name: &&HeaderName| ["weft-", "weft_"].iter().any(|it| name.as_str().starts_with(it));
                 for name in headers.keys().filter(is_own).cloned().collect::<Vec<_>>() {
                     headers.remove(name);
@@ -47,7 +48,7 @@ impl Origin {
                 headers.insert(DESTINATION, HeaderValue::from_static(route::PUBLIC_ROUTES));
             }
             Origin::Agent(workload) => {
-                headers.remove(weft_auth::TOKEN);
+                weft_auth::remove_tokens(headers);
                 if let Some(destination) = &workload.destination {
                     headers.insert(DESTINATION, destination.clone());
                     headers.remove(NAMESPACE);

@@ -6,11 +6,14 @@ use http::uri::Scheme;
 use http::{HeaderName, Request, Uri};
 use ipnet::IpNet;
 
+use super::origin::Origin;
+
 /// The value of `api.trusted_proxies`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum TrustedProxies {
-    All,
-    Within(Vec<IpNet>),
+pub(super) struct TrustedProxies {
+    /// Whether the list has `*`, which stands for all clients except the visitors of the public listener.
+    has_all_clients: bool,
+    networks: Vec<IpNet>,
 }
 
 impl TrustedProxies {
@@ -22,13 +25,19 @@ impl TrustedProxies {
             let network = entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from));
             networks.push(network.map_err(|_| entry.as_str())?);
         }
-        Ok(if networks.len() < entries.len() { TrustedProxies::All } else { TrustedProxies::Within(networks) })
+        Ok(TrustedProxies { has_all_clients: networks.len() < entries.len(), networks })
+    }
+
+    /// Returns whether a range such as `0.0.0.0/0` is listed.
+    pub(super) fn has_all_visitors(&self) -> bool {
+        self.networks.iter().any(|network| network.prefix_len() == 0)
     }
 
     /// Removes a request's claims about earlier hops, unless `sender` is trusted. `scheme` is that of the connection.
-    pub(super) fn filter<B>(&self, request: &mut Request<B>, sender: IpAddr, scheme: Scheme) {
-        let TrustedProxies::Within(networks) = self else { return };
-        if networks.iter().any(|network| network.contains(&sender.to_canonical())) {
+    pub(super) fn filter<B>(&self, request: &mut Request<B>, origin: &Origin, sender: IpAddr, scheme: Scheme) {
+        if (self.has_all_clients && !matches!(origin, Origin::PublicPort))
+            || self.networks.iter().any(|network| network.contains(&sender.to_canonical()))
+        {
             return;
         }
 
@@ -64,17 +73,20 @@ mod tests {
     #[test]
     fn only_listed_proxies_describe_earlier_hops() {
         let names = ["accept", "forwarded", "x-forwarded-host", "x_forwarded_proto", "x-forwarded-for", "x-real-ip"];
-        for (setting, sender, is_trusted) in [
-            ("*", "203.0.113.9", true),
-            ("", "127.0.0.1", false),
-            ("192.0.2.0/24 2001:db8::1", "::ffff:192.0.2.7", true),
-            ("192.0.2.0/24 2001:db8::1", "2001:db8::1", true),
-            ("192.0.2.0/24 2001:db8::1", "2001:db8::2", false),
+        let default = crate::config::ApiConfig::default().trusted_proxies.join(" ");
+        for (setting, origin, sender, is_trusted) in [
+            (&*default, Origin::ClientPort, "203.0.113.9", true),
+            (&*default, Origin::PublicPort, "203.0.113.9", false),
+            ("* 192.0.2.0/24", Origin::PublicPort, "192.0.2.7", true),
+            ("", Origin::ClientPort, "127.0.0.1", false),
+            ("192.0.2.0/24 2001:db8::1", Origin::ClientPort, "::ffff:192.0.2.7", true),
+            ("192.0.2.0/24 2001:db8::1", Origin::PublicPort, "2001:db8::1", true),
+            ("192.0.2.0/24 2001:db8::1", Origin::ClientPort, "2001:db8::2", false),
         ] {
             let builder = names.iter().fold(Request::get("https://shop.example/a?b"), |it, name| it.header(*name, "v"));
             let mut request = builder.body(()).expect("a valid request");
             let proxies = TrustedProxies::parse(&entries(setting)).expect("a valid setting");
-            proxies.filter(&mut request, sender.parse().expect("an address"), Scheme::HTTP);
+            proxies.filter(&mut request, &origin, sender.parse().expect("an address"), Scheme::HTTP);
 
             let (headers, scheme) = if is_trusted { (names.len(), "https") } else { (1, "http") };
             assert_eq!(request.headers().len(), headers, "{setting}, {sender}");

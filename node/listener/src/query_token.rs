@@ -7,17 +7,17 @@ use weft_auth::TOKEN;
 
 use super::event_source;
 
-/// Moves the parameter `weft-token` from the URI to the header of that name, and returns whether there was one.
+/// Moves the parameter `weft-token` from the URI to the header of that name.
 ///
 /// This runs before routing, so no handler, log, trace or proxied service sees the token in a URI. All other parameters keep their
 /// bytes and their order.
 ///
 /// # Errors
 /// 400 if the request could have used a header, or has more than one token. The message never contains the token.
-pub(super) fn move_to_header<B>(request: &mut Request<B>) -> Result<bool, Problem> {
-    let Some(query) = request.uri().query().filter(|query| query.contains(TOKEN)) else { return Ok(false) };
+pub(super) fn move_to_header<B>(request: &mut Request<B>) -> Result<(), Problem> {
+    let Some(query) = request.uri().query().filter(|query| query.contains(TOKEN)) else { return Ok(()) };
     let (tokens, others): (Vec<&str>, Vec<&str>) = query.split('&').partition(|pair| token_of(pair).is_some());
-    let Some(token) = tokens.first().copied().and_then(token_of) else { return Ok(false) };
+    let Some(token) = tokens.first().copied().and_then(token_of) else { return Ok(()) };
 
     let is_websocket =
         request.headers().get(UPGRADE).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"websocket"));
@@ -34,7 +34,7 @@ pub(super) fn move_to_header<B>(request: &mut Request<B>) -> Result<bool, Proble
     let uri = with_query(request.uri(), &others.join("&")).ok_or_else(|| invalid("cannot be removed from the URI"))?;
     *request.uri_mut() = uri;
     request.headers_mut().insert(HeaderName::from_static(TOKEN), token);
-    Ok(true)
+    Ok(())
 }
 
 fn token_of(pair: &str) -> Option<&str> {

@@ -38,7 +38,7 @@ pub(super) fn dispatch(
         return true;
     }
     peer.origin.rewrite(request.headers_mut());
-    listener.proxies.filter(&mut request, peer.remote.ip(), peer.scheme());
+    listener.proxies.filter(&mut request, &peer.origin, peer.remote.ip(), peer.scheme());
     if matches!(peer.origin, Origin::PublicPort)
         || !grpc_checks::is_for_grpc(&request, |request| (listener.http_matcher)(request.uri(), request.headers()))
     {
