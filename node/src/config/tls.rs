@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weft_frontend_kafka::KafkaTls;
-use weft_host::Host;
+use weft_host::{Disk, Host};
 use weft_tls::{ClientCertificate, HTTP1, HTTP2, PkiError, ServerTls, ServerTlsConfig};
 
 use super::{AccessMode, Config};
@@ -77,7 +77,30 @@ impl Config {
         });
         let of_calls = ClientCertificate::load(&*disk, &self.calls.tls_cert, &self.calls.tls_key).err();
         let of_calls = of_calls.map(|fault| format!("calls.tls_cert and calls.tls_key: {fault}"));
-        self.tls_tables().flat_map(faults).chain(of_calls).chain(of_services).collect()
+        self.tls_tables()
+            .flat_map(faults)
+            .chain(self.shared_ca_errors(&*disk))
+            .chain(of_calls)
+            .chain(of_services)
+            .collect()
+    }
+
+    /// Returns an error for each port that accepts clients of the cluster's CA. Their certificates would be valid for nodes too.
+    fn shared_ca_errors(&self, disk: &dyn Disk) -> Vec<String> {
+        let Ok(of_nodes) = weft_tls::roots(disk, &self.tls.ca) else { return Vec::new() };
+        let mut errors = Vec::new();
+        for (table, files) in self.tls_tables().filter(|(_, files)| !files.client_ca.as_os_str().is_empty()) {
+            let Ok(of_clients) = weft_tls::roots(disk, &files.client_ca) else { continue };
+            let mut keys = of_clients.roots.iter().map(|ca| &ca.subject_public_key_info);
+            if keys.any(|key| of_nodes.roots.iter().any(|ca| ca.subject_public_key_info == *key)) {
+                errors.push(format!(
+                    "{table}.client_ca: {} contains the cluster's CA (tls.ca), so a client could use its certificate to join as a \
+                     node: create another CA with `weft ca init --for-clients`",
+                    files.client_ca.display()
+                ));
+            }
+        }
+        errors
     }
 
     /// Reports expired port certificates. They do not prevent startup, because a node has other work than serving clients.
@@ -192,6 +215,29 @@ mod tests {
         config.kafka.load_balancer_tls.cert.clear();
         config.kafka.tls.cert = "port.pem".into();
         assert_eq!(config.unprotected_port_errors(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn the_ca_of_the_nodes_cannot_be_that_of_clients() {
+        let directory = tempfile::tempdir().unwrap();
+        let host = Production::new(Arc::new(OsDisk));
+        let [nodes, clients] =
+            ["nodes", "clients"].map(|name| weft_tls::Authority::create(&host, name).unwrap().issued().cert_pem);
+        let write = |name: &str, pem: &str| {
+            let file = directory.path().join(name);
+            OsDisk.open(&file, weft_host::OpenMode::Create).unwrap().write_at(pem.as_bytes(), 0).unwrap();
+            file
+        };
+        let mut config = Config::default();
+        config.tls.ca = write("ca.pem", &nodes);
+        config.kafka.tls.cert = "port.pem".into();
+        for (name, pem, is_shared) in
+            [("own", clients.clone(), false), ("copy", nodes.clone(), true), ("bundle", clients + &nodes, true)]
+        {
+            config.kafka.tls.client_ca = write(name, &pem);
+            let errors = config.tls_errors(&host);
+            assert_eq!(errors.iter().any(|error| error.starts_with("kafka.tls.client_ca:")), is_shared, "{errors:?}");
+        }
     }
 
     #[test]
