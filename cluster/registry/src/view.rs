@@ -76,7 +76,7 @@ pub struct ClusterView {
     pub owners: BTreeMap<ShardId, Owner>,
     /// Members that others see and this node cannot reach.
     pub cut_off: BTreeSet<NodeId>,
-    /// Whether this node enforces roles: `access.mode`.
+    /// Whether this node enforces roles: by its `access.mode`, or by the registry's mode. It can change until the node has started.
     pub enforces_access: bool,
     /// The topic in the namespace `default` to which only nodes may publish: `access.audit_topic`. Empty if there is
     /// none.

@@ -50,6 +50,7 @@ mod yield_once;
 
 pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
+pub use connect::LocalAddresses;
 pub use fair_shares::{FairShare, FairShares};
 pub use hang_up::hang_up;
 pub use production::{limit_unsent, move_to_this_runtime, reset, set_keepalive, set_reset_on_close, set_user_timeout};

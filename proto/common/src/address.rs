@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -42,6 +42,15 @@ pub fn is_local(host: &str) -> bool {
     !name.contains('.') || name.ends_with(".localhost") || name.parse::<std::net::IpAddr>().is_ok()
 }
 
+/// Returns whether an address leads to the connecting machine itself or to its link, where cloud providers serve credentials.
+pub fn is_loopback_or_link_local(ip: IpAddr) -> bool {
+    // A connection to the unspecified address reaches loopback.
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.is_unspecified(),
+        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified(),
+    }
+}
+
 /// The name or address of a `Host` header, without its port and without brackets.
 pub fn host_without_port(host: &str) -> &str {
     match host.strip_prefix('[') {
@@ -66,6 +75,14 @@ pub fn redact_url(url: &str) -> String {
         _ => format!("{}{LEFT_OUT}", &suffix[..1]),
     };
     format!("{scheme}://{host}{path}{suffix}")
+}
+
+/// Like [`redact_url`], but also hides the path, in which chat and automation services put a webhook's secret.
+pub fn redact_webhook(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let (authority, secret) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let origin = redact_url(&format!("{scheme}://{authority}"));
+    if secret.len() <= 1 { format!("{origin}{secret}") } else { format!("{origin}/{LEFT_OUT}") }
 }
 
 /// Connects to whichever address in `found` accepts first, and drops the other attempts. The next address is tried when
@@ -170,6 +187,34 @@ mod tests {
             ("", ""),
         ] {
             assert_eq!(redact_url(url), shown);
+        }
+    }
+
+    #[test]
+    fn a_webhook_shows_only_its_host() {
+        for (url, shown) in [
+            ("https://chat.example/hooks/5ec2e7", "https://chat.example/(left out)"),
+            ("https://me:5ec2e7@chat.example:8443?key=5ec2e7", "https://(left out)@chat.example:8443/(left out)"),
+            ("https://chat.example/", "https://chat.example/"),
+            ("http:shop", "http:shop"),
+        ] {
+            assert_eq!(redact_webhook(url), shown);
+        }
+    }
+
+    #[test]
+    fn recognizes_loopback_and_link_local_addresses() {
+        for (address, is_local) in [
+            ("127.0.0.2:80", true),
+            ("169.254.7.7:80", true),
+            ("[::1]:80", true),
+            ("[fe80::1]:80", true),
+            ("[::ffff:127.0.0.1]:80", true),
+            ("0.0.0.0:80", true),
+            ("10.0.0.7:80", false),
+            ("[fd00::7]:80", false),
+        ] {
+            assert_eq!(is_loopback_or_link_local(at(address).ip()), is_local, "{address}");
         }
     }
 

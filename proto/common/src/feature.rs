@@ -130,6 +130,8 @@ features! {
     ClusterAccessMode = 7,
     /// A consumer group belongs to its creator, and roles can name groups.
     GroupOwners = 7,
+    /// The registry records which instances and webhooks must not be reached at a node's own addresses.
+    LocalTargetRules = 7,
     /// The registry stores the wanted replication factor, whatever the number of nodes.
     WantedReplication = 7,
 }

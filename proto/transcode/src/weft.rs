@@ -96,6 +96,7 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/users", "Access/ListUsers"),
     Route::put("/v1/users/{name}", "Access/SetUser"),
     Route::delete("/v1/users/{name}", "Access/DeleteUser"),
+    Route::post("/v1/cluster:setAccessMode", "Access/SetAccessMode"),
     Route::get("/v1/quotas", "Access/ListQuotas"),
     Route::put("/v1/quotas/{namespace}", "Access/SetQuota"),
     Route::get("/v1/version", "Cluster/GetVersion"),

@@ -72,6 +72,7 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         | Command::GrantRole(_)
         | Command::PutToken(_)
         | Command::RevokeToken(_)
+        | Command::SetAccessMode(_)
         | Command::SetQuota(_) => (Permission::Admin, Resource::Cluster),
     })
 }
@@ -146,6 +147,8 @@ pub fn audit_action(command: &Command) -> &'static str {
         Command::SetWriteMode(_) => "set write mode",
         Command::PutToken(_) => "create token",
         Command::RevokeToken(_) => "revoke token",
+        Command::SetAccessMode(it) if it.is_enforced => "enable access control",
+        Command::SetAccessMode(_) => "disable access control",
         Command::SetQuota(_) => "set quota",
         // Only nodes propose these.
         Command::Bootstrap(_)

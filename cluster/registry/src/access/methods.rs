@@ -5,8 +5,8 @@ use weft_cluster_base::errors::error;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 use super::{
-    Resource, allows, authentication_required, check_registry_is_current, decide, groups, needs_no_role, roles,
-    suggest_grant,
+    Resource, allows, authentication_required, check_registry_is_current, decide, groups, is_handler_path,
+    needs_no_role, roles, suggest_grant,
 };
 use crate::policy::{CallTarget, MethodPattern};
 use crate::registry::names::shown;
@@ -15,8 +15,34 @@ use crate::view::ClusterView;
 /// Checks that a caller may make a call to the service registered as `service`.
 ///
 /// # Errors
-/// As for [`check`](super::check).
+/// As for [`check`](super::check). `PERMISSION_DENIED` for the path of a handler, whatever the caller's roles.
 pub fn check_call(
+    view: &ClusterView,
+    caller: &Caller,
+    namespace: &str,
+    service: &str,
+    target: &CallTarget<'_>,
+) -> Result<(), Error> {
+    check_call_roles(view, caller, namespace, service, target)?;
+    if view.enforces_access
+        && caller.credential != Credential::Node
+        && is_handler_path(&view.registry, namespace, service, target.path)
+    {
+        let message = format!(
+            "{} of {} is bound as a handler, so only nodes may call it: publish an event, or use another path",
+            shown(target.path),
+            Resource::Service(namespace, service)
+        );
+        return Err(error(ErrorCode::PermissionDenied, message));
+    }
+    Ok(())
+}
+
+/// Like [`check_call`], but also passes the path of a handler.
+///
+/// # Errors
+/// As for [`check`](super::check).
+pub fn check_call_roles(
     view: &ClusterView,
     caller: &Caller,
     namespace: &str,

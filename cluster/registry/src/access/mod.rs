@@ -4,6 +4,8 @@
 //! services and methods that they apply to. A node that does not enforce access permits everything.
 
 mod command;
+mod consumer_groups;
+mod handler_paths;
 mod metadata;
 mod methods;
 mod pods;
@@ -22,8 +24,12 @@ use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 pub use command::{audit_action, audit_object, dead_letter_resources, required_permission};
-pub use metadata::{MetadataScope, check_metadata, check_topic_metadata, metadata_scope};
-pub use methods::{check_call, may_call_all};
+pub use consumer_groups::{GroupRequest, GroupUse, check_group, new_group_owner};
+pub use handler_paths::is_handler_path;
+pub use metadata::{
+    MetadataScope, check_metadata, check_namespace_metadata, check_topic_metadata, may_see_namespace, metadata_scope,
+};
+pub use methods::{check_call, check_call_roles, may_call_all};
 pub use pods::{bound_pod, is_open_to, needs_no_role};
 pub use services::to_register;
 pub use token::{Token, is_token, without_secrets};
@@ -82,9 +88,9 @@ pub fn permits(view: &ClusterView, caller: &Caller, wants: Permission, on: Resou
         || groups(view, caller).is_ok_and(|groups| may(&view.registry, &caller.principal, groups, wants, on))
 }
 
-/// Returns whether a caller may publish to, subscribe to or administer a topic.
+/// Returns whether a caller may publish to, read or administer a topic.
 pub fn may_see_topic(view: &ClusterView, caller: &Caller, namespace: &str, name: &str) -> bool {
-    let permissions = [Permission::Subscribe, Permission::Publish, Permission::Admin];
+    let permissions = [Permission::Read, Permission::Publish, Permission::Admin];
     permissions.into_iter().any(|wants| permits(view, caller, wants, Resource::Topic(namespace, name)))
 }
 
@@ -111,7 +117,7 @@ fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'
         return Ok(());
     }
     // An isolated node already sends event clients elsewhere, in the way that each protocol expects.
-    if !matches!(wants, Permission::Publish | Permission::Subscribe) {
+    if !matches!(wants, Permission::Publish | Permission::Subscribe | Permission::Read) {
         check_registry_is_current(view)?;
     }
     let registry = &*view.registry;
@@ -203,26 +209,49 @@ fn shown_time(at: Millis) -> String {
 }
 
 fn roles<'a>(registry: &'a State, principal: &'a str, groups: &'a [String]) -> impl Iterator<Item = &'a Role> {
-    let others = (principal != ANONYMOUS).then(|| registry.granted_to(ANONYMOUS));
+    own_roles(registry, principal, groups).chain(registry.granted_to(ANONYMOUS))
+}
+
+/// Returns the roles of a principal and its groups, without those of everybody.
+fn own_roles<'a>(registry: &'a State, principal: &'a str, groups: &'a [String]) -> impl Iterator<Item = &'a Role> {
+    let of_principal = (principal != ANONYMOUS).then(|| registry.granted_to(principal));
     let of_groups = groups.iter().flat_map(move |group| registry.granted_to(&format!("{GROUP}{group}")));
-    registry.granted_to(principal).chain(of_groups).chain(others.into_iter().flatten())
+    of_principal.into_iter().flatten().chain(of_groups)
 }
 
 fn allows(role: &Role, wants: Permission, on: Resource<'_>) -> bool {
-    let fits = |patterns: &[String], name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name));
-    let in_namespace = |namespace: &str| fits(&role.namespaces, namespace_or_default(namespace));
+    let in_namespace = |namespace: &str| covers_namespace(role, namespace);
     let is_for_all = role.topics.is_empty() && role.services.is_empty();
-    (role.allows.contains(&wants.into())
-        || (wants == Permission::Serve && role.allows.contains(&Permission::Register.into())))
+    role.allows().any(|held| includes(held, wants))
         && match on {
             // These hold the requests and responses of all callers.
             Resource::Topic(_, name) if holds_calls(name) => administers(role),
             Resource::Topic(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.topics, name)),
             Resource::AnyTopic(namespace) => in_namespace(namespace) && (is_for_all || !role.topics.is_empty()),
             Resource::Service(namespace, name) => in_namespace(namespace) && (is_for_all || fits(&role.services, name)),
-            Resource::Cluster => is_for_all && role.namespaces.iter().any(|pattern| pattern == "*"),
+            Resource::Cluster => is_for_all && covers_all_namespaces(role),
             Resource::Anything => true,
         }
+}
+
+fn fits(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| glob::matches(pattern, name))
+}
+
+fn covers_namespace(role: &Role, namespace: &str) -> bool {
+    fits(&role.namespaces, namespace_or_default(namespace))
+}
+
+fn covers_all_namespaces(role: &Role) -> bool {
+    role.namespaces.iter().any(|pattern| pattern == "*")
+}
+
+fn includes(held: Permission, wants: Permission) -> bool {
+    held == wants
+        || matches!(
+            (held, wants),
+            (Permission::Register, Permission::Serve) | (Permission::Subscribe, Permission::Read)
+        )
 }
 
 fn authentication_required(action: &str) -> Error {
@@ -236,7 +265,7 @@ fn authentication_required(action: &str) -> Error {
 fn verb(wants: Permission) -> &'static str {
     match wants {
         Permission::Publish => "publish to",
-        Permission::Subscribe => "subscribe to",
+        Permission::Subscribe | Permission::Read => "subscribe to",
         Permission::Call => "call",
         Permission::Register | Permission::Serve => "register instances of",
         Permission::Tap => "tap",

@@ -86,7 +86,7 @@ fn roles_allow_requests_and_denials_suggest_a_role() {
     assert_eq!(code, ErrorCode::Unauthenticated);
     assert!(message.contains("send a token"), "{message}");
     assert_eq!(publish(&Caller::node("n1"), "payments"), Ok(()));
-    assert_eq!(check_metadata(&view, &alice, MetadataScope::Everything), Ok(()));
+    assert_eq!(check_metadata(&view, &alice, MetadataScope::OwnNamespaces), Ok(()));
     assert_eq!(refusal(check_metadata(&view, &bob, MetadataScope::Everything)).0, ErrorCode::PermissionDenied);
     assert_eq!(
         refusal(check_metadata(&view, &Caller::anonymous(), MetadataScope::Everything)).0,
@@ -94,6 +94,17 @@ fn roles_allow_requests_and_denials_suggest_a_role() {
     );
     let open = ClusterView { enforces_access: false, ..view.clone() };
     assert_eq!(check(&open, &Caller::anonymous(), Permission::Admin, Resource::Cluster), Ok(()));
+}
+
+#[test]
+fn subscribing_includes_reading_but_not_the_reverse() {
+    let everywhere: [&[&str]; 3] = [&["default"], &[], &[]];
+    let roles =
+        vec![role("reader", &[Permission::Read], everywhere), role("worker", &[Permission::Subscribe], everywhere)];
+    let view = view(roles, &[("reader", "rita"), ("worker", "will")]);
+    let may = |who, wants| permits(&view, &with_certificate(who), wants, Resource::Topic("", "orders"));
+    assert!(may("rita", Permission::Read) && may("will", Permission::Read));
+    assert!(ALL.into_iter().all(|wants| !may("rita", wants)));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use weft_proto::v1::{Permission, Role};
 
 use super::methods::covers;
 use super::services::is_declared_server;
-use super::{GROUP, Resource, allows, groups};
+use super::{GROUP, Resource, allows, covers_all_namespaces, covers_namespace, groups};
 use crate::policy::CallTarget;
 use crate::registry::State;
 use crate::view::ClusterView;
@@ -38,8 +38,11 @@ impl<'a> TrialRoles<'a> {
     /// Returns whether a request would be permitted if these were the principal's only roles. `call` is set for a call.
     pub fn allow(&self, wants: Permission, on: Resource<'_>, call: Option<&CallTarget<'_>>) -> bool {
         match wants {
-            // Any role permits reading metadata.
-            Permission::Unspecified => true,
+            Permission::Unspecified => match on {
+                Resource::AnyTopic(namespace) => self.roles.iter().any(|role| covers_namespace(role, namespace)),
+                Resource::Cluster => self.roles.iter().any(|role| covers_all_namespaces(role)),
+                Resource::Topic(..) | Resource::Service(..) | Resource::Anything => true,
+            },
             Permission::Serve if is_declared_server(self.registry, self.principal, on) => true,
             _ => self.roles.iter().any(|role| allows(role, wants, on) && call.is_none_or(|call| covers(role, call))),
         }

@@ -294,7 +294,12 @@ pub fn access(open: &[String], guarded: &[String]) -> Option<Finding> {
         }
     };
     let verdict = worst(!open.is_empty() && !guarded.is_empty(), false);
-    Some(finding("access", verdict, message, "start those nodes, including edge nodes, with access.mode = \"enforce\""))
+    Some(finding(
+        "access",
+        verdict,
+        message,
+        "restart those nodes, including edge nodes, with access.mode = \"enforce\"",
+    ))
 }
 
 /// A node's measurements of itself and its machine. `None` means unknown.

@@ -30,6 +30,11 @@ static ADMIN_ROLE: LazyLock<Role> = LazyLock::new(|| {
 });
 
 impl State {
+    /// Whether every node that starts must enforce access control. See `ClusterView::enforces_access` for this node.
+    pub fn enforces_access(&self) -> bool {
+        self.enforces_access
+    }
+
     /// A role by name.
     pub fn role(&self, name: &str) -> Option<&Role> {
         if name == ADMIN { Some(&*ADMIN_ROLE) } else { self.roles.get(name).map(Arc::as_ref) }
@@ -237,7 +242,9 @@ impl State {
 
 /// Returns the lowest feature level at which all nodes understand a role. An older node would ignore `methods`, and permit more.
 pub(super) fn level_of_role(role: &Role) -> u32 {
-    if role.trial {
+    if !role.groups.is_empty() || role.allows.contains(&Permission::Read.into()) {
+        Feature::GroupOwners.level()
+    } else if role.trial {
         Feature::TrialRoles.level()
     } else if role.allows.contains(&Permission::Serve.into()) {
         Feature::Workloads.level()
@@ -251,7 +258,9 @@ pub(super) fn level_of_role(role: &Role) -> u32 {
 /// Validates a role in a cluster at feature level `level`. Below `Feature::MethodRoles` the result must be that of older releases.
 fn check_role(role: &Role, level: u32) -> Result<(), Error> {
     names::check("role", &role.name).map_err(invalid)?;
-    let (last_permission, choices) = if level >= Feature::Workloads.level() {
+    let (last_permission, choices) = if level >= Feature::GroupOwners.level() {
+        (Permission::Read, "4 (register), 5 (admin), 6 (tap), 7 (serve) or 8 (read)")
+    } else if level >= Feature::Workloads.level() {
         (Permission::Serve, "4 (register), 5 (admin), 6 (tap) or 7 (serve)")
     } else if level >= Feature::MethodRoles.level() {
         (Permission::Tap, "4 (register), 5 (admin) or 6 (tap)")
@@ -266,7 +275,13 @@ fn check_role(role: &Role, level: u32) -> Result<(), Error> {
         )));
     }
     check_methods(role)?;
-    let patterns = || role.namespaces.iter().chain(&role.topics).chain(&role.services).chain(&role.methods);
+    if !role.groups.is_empty() && !role.allows.contains(&Permission::Subscribe.into()) {
+        return Err(invalid(
+            "groups: they extend the permission subscribe, which the role lacks; allow subscribe, or remove them",
+        ));
+    }
+    let patterns =
+        || [&role.namespaces, &role.topics, &role.services, &role.methods, &role.groups].into_iter().flatten();
     if patterns().count() > PATTERNS_MAX || role.allows.len() > PATTERNS_MAX {
         return Err(invalid(format!("a role has at most {PATTERNS_MAX} patterns; split it into several roles")));
     }

@@ -179,6 +179,10 @@ impl State {
             Command::GrantRole(command) => self.grant_role(command),
             Command::PutToken(command) => self.put_token(command),
             Command::RevokeToken(command) => self.revoke_token(command),
+            Command::SetAccessMode(command) => {
+                self.enforces_access = command.is_enforced;
+                DONE
+            }
             Command::SetQuota(command) => self.set_quota(command.quota.as_ref()),
             Command::BytesStored(command) => self.bytes_stored(command),
         }

@@ -53,10 +53,16 @@ impl State {
         }
         let id = self.next_group_id;
         self.next_group_id = id.checked_add(1).ok_or_else(|| full("group ids", u32::MAX))?;
-        let name = command.name.clone();
-        let created_ms = self.log_time.0;
-        let record =
-            GroupRecord { id, topic: topic.0, name, start, created_ms, settings: Some(settings), ..Default::default() };
+        let record = GroupRecord {
+            id,
+            topic: topic.0,
+            name: command.name.clone(),
+            start,
+            created_ms: self.log_time.0,
+            settings: Some(settings),
+            owner: command.owner.clone(),
+            ..GroupRecord::default()
+        };
         Ok(Outcome::Group(self.put_group(record)))
     }
 

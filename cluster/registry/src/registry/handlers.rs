@@ -30,8 +30,13 @@ impl From<HandlerError> for String {
 impl State {
     /// Returns the groups that have a handler, by ID, without scanning the others.
     pub fn handled_groups(&self) -> impl Iterator<Item = (&GroupRecord, &HandlerRecord)> {
-        let groups = self.handled.iter().filter_map(|id| self.group_by_id(*id));
+        let groups = self.handled.keys().filter_map(|id| self.group_by_id(*id));
         groups.filter_map(|group| Some((group, group.handler.as_ref()?)))
+    }
+
+    /// Returns the groups of all namespaces whose handler is this service name or webhook, without scanning the others.
+    pub fn groups_handled_by(&self, service: &str) -> impl Iterator<Item = &GroupRecord> + use<'_> {
+        self.handler_groups.get(service).into_iter().flatten().filter_map(|id| self.group_by_id(*id))
     }
 
     /// Sets or removes a group's handler. With `instead_of`, does so only if that is still the current handler.
@@ -56,16 +61,23 @@ impl State {
                 signing_keys = command.signing_keys.as_ref().or(group.signing_keys.as_ref()).cloned();
             }
         }
-        let group = GroupRecord { handler: command.handler.clone(), signing_keys, ..group };
+        let denies_local_webhook = command.denies_local_webhook;
+        let group = GroupRecord { handler: command.handler.clone(), signing_keys, denies_local_webhook, ..group };
         self.put_group(group.clone());
         Ok(Outcome::Group(group))
     }
 
-    /// Updates the index of groups with a handler. `handler` is the group's current one.
+    /// Updates the indexes of groups with a handler. `handler` is the group's current one.
     pub(super) fn index_handler(&mut self, group: GroupId, handler: Option<&HandlerRecord>) {
-        match handler {
-            Some(_) => drop(self.handled.insert(group)),
-            None => drop(self.handled.remove(&group)),
+        if let Some(previous) = self.handled.remove(&group) {
+            let others = self.handler_groups.remove(&previous).unwrap_or_default().without(&group);
+            if !others.is_empty() {
+                self.handler_groups.insert(previous, others);
+            }
+        }
+        if let Some(handler) = handler {
+            self.handled.insert(group, handler.service.clone());
+            self.handler_groups.entry(handler.service.clone()).or_default().insert(group);
         }
     }
 }

@@ -36,6 +36,12 @@ pub fn command(mut command: Command) -> RegistryCommand {
 /// Returns the lowest feature level at which all nodes understand a command.
 pub(super) fn level_of(command: &Command) -> u32 {
     match command {
+        Command::SetAccessMode(_) => Feature::ClusterAccessMode.level(),
+        Command::CreateGroup(create) if !create.owner.is_empty() => Feature::GroupOwners.level(),
+        Command::BindHandler(bind) if bind.denies_local_webhook => Feature::LocalTargetRules.level(),
+        Command::PutInstance(put) if put.instance.as_ref().is_some_and(|instance| instance.denies_local_address) => {
+            Feature::LocalTargetRules.level()
+        }
         Command::CreateTopic(create)
             if !create.earlier_partitions.is_empty()
                 || !create.kafka_settings.is_empty()

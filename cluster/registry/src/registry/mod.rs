@@ -133,6 +133,7 @@ pub struct State {
     // Role names by grantee. No set is empty.
     grants: OrdMap<String, OrdSet<String>>,
     tokens: OrdMap<String, Arc<TokenRecord>>,
+    enforces_access: bool,
     // By namespace. Each quota has a distinct slot.
     quotas: OrdMap<String, Arc<QuotaRecord>>,
     // By node name.
@@ -157,8 +158,9 @@ pub struct State {
     grpc_services: OrdMap<String, OrdMap<String, String>>,
     destinations: services::DestinationIndex,
     instance_addresses: services::AddressIndex,
-    // Groups that have a handler.
-    handled: OrdSet<GroupId>,
+    // The service or webhook of each group that has a handler, and the reverse.
+    handled: OrdMap<GroupId, String>,
+    handler_groups: OrdMap<String, OrdSet<GroupId>>,
     services_total: usize,
     has_trial_roles: bool,
     schemas_bytes: usize,

@@ -15,6 +15,7 @@ mod placement;
 mod release_1;
 mod schedules;
 mod schemas;
+mod tenants;
 mod topic_changes;
 mod topics;
 mod users;

@@ -171,7 +171,7 @@ impl State {
         }
         for group in self.group_names.remove(&id).iter().flat_map(|groups| groups.values()) {
             self.groups.remove(group);
-            self.handled.remove(group);
+            self.index_handler(*group, None);
         }
         self.drop_schedules_of(id);
         self.drop_schema(id);

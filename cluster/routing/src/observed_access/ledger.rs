@@ -1,8 +1,8 @@
 //! One node's record of the permissions that its clients have used.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use prost::Message;
@@ -48,7 +48,7 @@ pub struct LedgerChanges {
 
 /// Records permitted requests. The default records nothing. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct AccessLedger(Option<Arc<SharedLedger>>);
+pub struct AccessLedger(Option<Arc<OnceLock<SharedLedger>>>);
 
 struct SharedLedger {
     now_ms: AtomicI64,
@@ -70,17 +70,34 @@ struct LedgerState {
 impl AccessLedger {
     /// Continues the ledger that [`AccessLedger::encode`] returned. Starts a new one if `saved` is empty or invalid.
     pub fn open(saved: &[u8], now: Millis) -> AccessLedger {
+        let ledger = AccessLedger::closed();
+        ledger.begin(saved, now);
+        ledger
+    }
+
+    /// Returns a ledger that records nothing until [`AccessLedger::begin`] is called.
+    pub fn closed() -> AccessLedger {
+        AccessLedger(Some(Arc::default()))
+    }
+
+    /// Like [`AccessLedger::open`], for a closed ledger and its clones.
+    pub fn begin(&self, saved: &[u8], now: Millis) {
+        let Some(shared) = &self.0 else { return };
         let saved = ObservedAccess::decode(saved).ok().filter(|access| access.since_ms != 0);
         let access = saved.unwrap_or(ObservedAccess { since_ms: now.0, ..ObservedAccess::default() });
         let mut state = LedgerState { access, swept_ms: now.0, ..LedgerState::default() };
         state.expire(now.0);
         let fingerprints = (0..FINGERPRINTS).map(|_| AtomicU64::new(0)).collect();
-        AccessLedger(Some(Arc::new(SharedLedger { now_ms: now.0.into(), fingerprints, state: Mutex::new(state) })))
+        shared.get_or_init(|| SharedLedger { now_ms: now.0.into(), fingerprints, state: Mutex::new(state) });
+    }
+
+    fn shared(&self) -> Option<&SharedLedger> {
+        self.0.as_ref()?.get()
     }
 
     /// Sets the time of the following uses, and returns what has changed since the previous tick.
     pub fn tick(&self, Millis(now_ms): Millis) -> LedgerChanges {
-        let Some(shared) = &self.0 else { return LedgerChanges::default() };
+        let Some(shared) = self.shared() else { return LedgerChanges::default() };
         shared.now_ms.store(now_ms, Ordering::Relaxed);
         let mut state = shared.state.lock();
         if now_ms >= state.swept_ms + SWEEP_EVERY_MS {
@@ -101,7 +118,7 @@ impl AccessLedger {
 
     /// Records a request that needs the permission to subscribe to one of `topics`, unless the caller has already used one.
     pub fn record_any_topic(&self, view: &ClusterView, caller: &Caller, namespace: &str, topics: &[&str]) {
-        let Some(shared) = &self.0 else { return };
+        let Some(shared) = self.shared() else { return };
         let is_used = |topic: &&&str| {
             let wanted = access_use(Permission::Subscribe, Resource::Topic(namespace, topic));
             shared.state.lock().access.principals.get(&*caller.principal).is_some_and(|it| find(it, &wanted).is_ok())
@@ -113,7 +130,7 @@ impl AccessLedger {
 
     /// Records a permitted call. A public route needs no role.
     pub fn record_call(&self, view: &ClusterView, caller: &Caller, service: &Service, target: &CallTarget<'_>) {
-        if self.0.is_none() || service.is_public(target) {
+        if self.shared().is_none() || service.is_public(target) {
             return;
         }
         let record = service.record();
@@ -132,7 +149,7 @@ impl AccessLedger {
 
     /// Records that a caller holds the lease of an instance, and is therefore the service's own workload.
     pub fn record_lease(&self, caller: &Caller, namespace: &str, service: &str) {
-        let Some(shared) = self.0.as_ref().filter(|_| &*caller.principal != ANONYMOUS) else { return };
+        let Some(shared) = self.shared().filter(|_| &*caller.principal != ANONYMOUS) else { return };
         let key = (namespace.to_owned(), service.to_owned(), caller.principal.to_string());
         let leases = &mut shared.state.lock().leases;
         if leases.len() < LEASES_MAX || leases.contains_key(&key) {
@@ -142,17 +159,17 @@ impl AccessLedger {
 
     /// Returns the namespace, service and principal of each recent lease.
     pub fn leases(&self) -> Vec<(String, String, String)> {
-        self.0.as_ref().map(|shared| shared.state.lock().leases.keys().cloned().collect()).unwrap_or_default()
+        self.shared().map(|shared| shared.state.lock().leases.keys().cloned().collect()).unwrap_or_default()
     }
 
     /// Returns the recorded uses, or `None` if this ledger records nothing.
     pub fn snapshot(&self) -> Option<ObservedAccess> {
-        self.0.as_ref().map(|shared| shared.state.lock().access.clone())
+        self.shared().map(|shared| shared.state.lock().access.clone())
     }
 
     /// Returns the recorded uses for [`AccessLedger::open`], or `None` if this ledger records nothing.
     pub fn encode(&self) -> Option<Vec<u8>> {
-        self.0.as_ref().map(|shared| shared.state.lock().access.encode_to_vec())
+        self.shared().map(|shared| shared.state.lock().access.encode_to_vec())
     }
 
     /// `method` is a pattern in parts, so that a repeated call need not join them.
@@ -165,7 +182,7 @@ impl AccessLedger {
         method: [&str; 3],
         call: Option<&CallTarget<'_>>,
     ) {
-        let Some(shared) = self.0.as_ref().filter(|_| !matches!(caller.credential, Credential::Node)) else { return };
+        let Some(shared) = self.shared().filter(|_| !matches!(caller.credential, Credential::Node)) else { return };
         let now_ms = shared.now_ms.load(Ordering::Relaxed);
         let (scope, namespace, name) = parts_of(on);
         // A pattern can stand for both allowed and denied calls, so each call is evaluated.
@@ -183,6 +200,9 @@ impl AccessLedger {
         if !is_valid(scope, namespace, name) {
             return;
         }
+        // A consumer also reads, and one role covers both.
+        let is_subscriber = permission == Permission::Read && access::permits(view, caller, Permission::Subscribe, on);
+        let permission = if is_subscriber { Permission::Subscribe } else { permission };
         let mut used = AccessUse { method: method.concat(), last_ms: now_ms, ..access_use(permission, on) };
         while used.method.len() > SERVICE_CHARS_MAX || MethodPattern::parse(&used.method).is_err() {
             used.method = widened(&used.method);

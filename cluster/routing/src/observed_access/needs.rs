@@ -6,8 +6,9 @@ use std::sync::Arc;
 use weft_cluster_base::caller::{ANONYMOUS, Caller, Claims, Credential};
 use weft_cluster_base::filter::glob;
 use weft_cluster_base::ids::Millis;
-use weft_cluster_registry::access::{self, GROUP, Resource};
+use weft_cluster_registry::access::{self, GROUP, MetadataScope, Resource};
 use weft_cluster_registry::policy::MethodPattern;
+use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 use weft_cluster_registry::registry::names;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{AccessScope, AccessUse, PrincipalAccess};
@@ -29,6 +30,8 @@ pub(super) struct RoleKey {
     pub(super) namespace: String,
     /// The only service of a role with methods, or empty.
     pub(super) service: String,
+    /// The consumer groups that the principal's current roles name on the role's topics.
+    pub(super) groups: BTreeSet<String>,
 }
 
 #[derive(Debug, Default)]
@@ -103,7 +106,14 @@ impl<'a> PrincipalNeeds<'a> {
 
     fn role(&mut self, permission: Permission, namespace: &str, service: &str, last_ms: i64) -> &mut RoleContent {
         let namespace = names::namespace_or_default(namespace).to_owned();
-        let role = self.roles.entry(RoleKey { permission, namespace, service: service.to_owned() }).or_default();
+        self.keyed_role(
+            RoleKey { permission, namespace, service: service.to_owned(), groups: BTreeSet::new() },
+            last_ms,
+        )
+    }
+
+    fn keyed_role(&mut self, key: RoleKey, last_ms: i64) -> &mut RoleContent {
+        let role = self.roles.entry(key).or_default();
         role.last_ms = role.last_ms.max(last_ms);
         role
     }
@@ -115,7 +125,10 @@ impl<'a> PrincipalNeeds<'a> {
             return;
         }
         let namespace = if scope == AccessScope::Cluster { names::ALL_NAMESPACES } else { &used.namespace };
-        let role = self.role(permission, namespace, "", used.last_ms);
+        let namespace = names::namespace_or_default(namespace).to_owned();
+        let subscribed = self.held.iter().filter(|role| subscribes(role, used));
+        let groups = subscribed.flat_map(|role| role.groups.iter().cloned()).collect();
+        let role = self.keyed_role(RoleKey { permission, namespace, service: String::new(), groups }, used.last_ms);
         match scope {
             AccessScope::Topic => role.topics.extend([used.name.clone()]),
             AccessScope::Service => role.services.extend([used.name.clone()]),
@@ -126,16 +139,36 @@ impl<'a> PrincipalNeeds<'a> {
         }
     }
 
-    /// Any role of a principal's own permits reading metadata, so a visitor gets none for that alone.
+    /// Any role of a principal's own permits reading the metadata of its namespaces, so a visitor gets none for that alone.
     fn add_metadata(&mut self, used: &AccessUse) {
         let covers =
             |(key, role): (&RoleKey, &RoleContent)| key.namespace == used.namespace && role.topics.contains(&used.name);
         if used.scope() == AccessScope::Topic && !self.roles.iter().any(covers) {
             self.only_described.push(format!("{}/{}", used.namespace, used.name));
         }
-        let may_read = access::check_metadata(self.view, &self.caller, access::MetadataScope::Everything).is_ok();
-        if self.roles.is_empty() && may_read && &*self.caller.principal != ANONYMOUS {
-            self.role(Permission::Call, "", "", used.last_ms).topics.insert(NO_TOPIC.to_owned());
+
+        let may_read = |scope| access::check_metadata(self.view, &self.caller, scope).is_ok();
+        let has_role_in = |namespace: &str| {
+            self.roles.keys().any(|key| [namespace, names::ALL_NAMESPACES].contains(&&*key.namespace))
+        };
+        let namespace = match used.scope() {
+            AccessScope::Cluster if may_read(MetadataScope::Everything) => Some(names::ALL_NAMESPACES),
+            AccessScope::AnyTopic if access::may_see_namespace(self.view, &self.caller, &used.namespace) => {
+                Some(&*used.namespace)
+            }
+            // Any namespace will do, but the principal must not gain one.
+            _ if self.roles.is_empty() && may_read(MetadataScope::OwnNamespaces) => {
+                let held = self.held.iter().flat_map(|role| &role.namespaces).map(String::as_str);
+                let mut namespaces = std::iter::once(NAMESPACE_DEFAULT).chain(held);
+                namespaces.find(|namespace| access::may_see_namespace(self.view, &self.caller, namespace))
+            }
+            _ => None,
+        };
+        if let Some(namespace) = namespace.map(str::to_owned)
+            && !has_role_in(&namespace)
+            && &*self.caller.principal != ANONYMOUS
+        {
+            self.role(Permission::Call, &namespace, "", used.last_ms).topics.insert(NO_TOPIC.to_owned());
         }
     }
 
@@ -213,8 +246,18 @@ pub(super) fn resource(used: &AccessUse) -> Resource<'_> {
     }
 }
 
+fn fits(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| glob::matches(pattern, name))
+}
+
+/// Returns whether a use is a subscription to a topic that the role covers.
+fn subscribes(role: &Role, used: &AccessUse) -> bool {
+    (used.permission(), used.scope()) == (Permission::Subscribe, AccessScope::Topic)
+        && fits(&role.namespaces, &used.namespace)
+        && (fits(&role.topics, &used.name) || (role.topics.is_empty() && role.services.is_empty()))
+}
+
 fn covers_service(role: &Role, used: &AccessUse) -> bool {
-    let fits = |patterns: &[String], name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name));
     let wanted = used.permission();
     role.allows().any(|held| held == wanted || (held, wanted) == (Permission::Register, Permission::Serve))
         && fits(&role.namespaces, &used.namespace)

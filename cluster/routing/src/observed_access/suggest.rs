@@ -221,10 +221,16 @@ impl<'a> Suggestion<'a> {
 /// Returns as many unnamed roles as the limit on patterns requires. A use of the whole cluster gets none, because
 /// the administrators' roles are kept.
 fn split_role(key: &RoleKey, content: &RoleContent) -> Vec<Role> {
-    let base = Role { allows: vec![key.permission.into()], namespaces: vec![key.namespace.clone()], ..Role::default() };
+    let base = Role {
+        allows: vec![key.permission.into()],
+        namespaces: vec![key.namespace.clone()],
+        groups: key.groups.iter().cloned().collect(),
+        ..Role::default()
+    };
     // The namespace and the service of a role with methods are patterns too.
+    let size = (PATTERNS_MAX - 2).saturating_sub(key.groups.len()).max(1);
     let chunks = |patterns: &BTreeSet<String>| -> Vec<Vec<String>> {
-        Vec::from_iter(patterns.iter().cloned()).chunks(PATTERNS_MAX - 2).map(<[String]>::to_vec).collect()
+        Vec::from_iter(patterns.iter().cloned()).chunks(size).map(<[String]>::to_vec).collect()
     };
     if !content.methods.is_empty() {
         let role = |methods| Role { methods, services: vec![key.service.clone()], ..base.clone() };

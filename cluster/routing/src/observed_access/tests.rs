@@ -143,6 +143,28 @@ fn any_permitted_call_still_passes_and_no_denied_one_does() {
 }
 
 #[test]
+fn suggested_roles_keep_named_groups_and_the_namespaces_whose_metadata_was_read() {
+    let billing =
+        Role { topics: vec!["orders".into()], groups: vec!["billing".into()], ..role("billing", &[Subscribe]) };
+    let before = view(vec![learning(), (billing, "web"), (role("reader", &[Permission::Read]), "rita")]);
+    let rita = Caller::authenticated("rita", Credential::Certificate);
+    let ledger = AccessLedger::open(&[], START);
+    ledger.record(&before, &app("web"), Subscribe, Resource::Topic("", "orders"));
+    ledger.record(&before, &app("web"), Permission::Read, Resource::Topic("", "clicks"));
+    ledger.record(&before, &app("web"), Unspecified, Resource::AnyTopic("eu"));
+    ledger.record(&before, &rita, Permission::Read, Resource::Topic("", "clicks"));
+
+    let after = applied(&suggest(&before, &ledger));
+    let naming = after.registry.roles().filter(|role| role.groups == ["billing"]);
+    assert_eq!(naming.flat_map(|role| &role.topics).collect::<Vec<_>>(), ["orders"]);
+    assert!(
+        access::may_see_namespace(&after, &app("web"), "eu") && !access::may_see_namespace(&after, &app("web"), "us")
+    );
+    let may = |wants| access::permits(&after, &rita, wants, Resource::Topic("", "clicks"));
+    assert!(may(Permission::Read) && !may(Subscribe));
+}
+
+#[test]
 fn topics_of_all_nodes_keep_their_principal_permission_and_namespace() {
     let before = view(vec![learning(), (role("a-b.publish", &[Call]), "idle"), (role("ops", &[Admin]), "olga")]);
     let uses = [

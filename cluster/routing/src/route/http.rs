@@ -1,5 +1,6 @@
 //! Routes an HTTP request to its service, by host and then by the longest path prefix.
 
+use weft_cluster_registry::access::is_handler_path;
 use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::registry::limits::SERVICE_CHARS_MAX;
 use weft_cluster_registry::registry::{Service, State, names};
@@ -24,6 +25,7 @@ pub fn public_service<'a>(registry: &'a State, method: &str, host: &str, path: &
     let is_public = |service: &&Service| {
         let record = service.record();
         service.is_public(&CallTarget { service: &record.name, method, path })
+            && !is_handler_path(registry, &record.namespace, &record.name, path)
             && http_service(registry, &record.namespace, host, path).is_some_and(|it| it.record().name == record.name)
     };
     best_route(host, path, |route| {

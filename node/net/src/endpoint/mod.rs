@@ -19,14 +19,14 @@ use tokio::io::AsyncReadExt;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use weft_cluster_registry::registry::names;
-use weft_host::{BoxFuture, Connection, Host, Io};
+use weft_host::{BoxFuture, Connection, Host, Io, LocalAddresses};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_tls::ClientCertificate;
 
 pub use connection::{OpenConnection, TaskSpawner};
 
 /// The address and TLS settings of an instance.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstanceEndpoint {
     /// The address, as `host:port`.
     pub address: String,
@@ -36,6 +36,8 @@ pub struct InstanceEndpoint {
     pub tls_ca_pem: String,
     /// The name expected in the certificate. If empty, the host of `address` is used.
     pub tls_name: String,
+    /// Whether the address may be a loopback or link-local one.
+    pub local_addresses: LocalAddresses,
 }
 
 /// Closes a connection with a TCP reset, also beneath TLS or zlib.
@@ -100,6 +102,10 @@ impl From<DialError> for String {
     }
 }
 
+fn local_addresses(instance: &InstanceRecord) -> LocalAddresses {
+    if instance.denies_local_address { LocalAddresses::Denied } else { LocalAddresses::Allowed }
+}
+
 impl InstanceEndpoint {
     /// Returns the endpoint of an instance.
     pub fn of(instance: &InstanceRecord) -> InstanceEndpoint {
@@ -112,6 +118,7 @@ impl InstanceEndpoint {
                 true => weft_tunnel::agent_tls_name(&instance.namespace, &instance.service),
                 false => instance.tls_name.clone(),
             },
+            local_addresses: local_addresses(instance),
         }
     }
 
@@ -121,6 +128,7 @@ impl InstanceEndpoint {
             && self.tls == instance.tls
             && self.tls_ca_pem == instance.tls_ca_pem
             && self.tls_name == instance.tls_name
+            && self.local_addresses == local_addresses(instance)
     }
 
     /// Returns whether the address has a host name that needs a DNS lookup.
@@ -197,7 +205,8 @@ impl Dialer {
         protocol: AppProtocol,
     ) -> BoxFuture<'a, Result<Connection, DialError>> {
         Box::pin(async move {
-            let Connection { io, remote } = self.host.connect_to(&endpoint.address).await.map_err(DialError)?;
+            let Connection { io, remote } =
+                self.host.connect_restricted(&endpoint.address, endpoint.local_addresses).await.map_err(DialError)?;
             let io = if endpoint.tls { self.secure(io, endpoint, protocol).await? } else { io };
             Ok(Connection { io, remote })
         })
@@ -209,7 +218,8 @@ impl Dialer {
     /// As for [`Dialer::open`].
     pub fn verify<'a>(&'a self, endpoint: &'a InstanceEndpoint) -> BoxFuture<'a, Result<(), DialError>> {
         Box::pin(async move {
-            let connection = self.host.connect_to(&endpoint.address).await.map_err(DialError)?;
+            let connection =
+                self.host.connect_restricted(&endpoint.address, endpoint.local_addresses).await.map_err(DialError)?;
             self.handshake(connection.io, endpoint, AppProtocol::AgentCheck).await.map(drop)
         })
     }
