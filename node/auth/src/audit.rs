@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use weft_batch::codes::reason;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::Millis;
-use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::access::{self, GroupRequest, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::observed_access::AccessLedger;
 use weft_host::Host;
@@ -94,10 +94,26 @@ impl AuditLog {
     /// Returns the errors of `weft_cluster_registry::access::check`.
     pub fn check(&self, view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), Error> {
         access::check(view, caller, wants, on).inspect_err(|denial| {
-            let action = wants.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();
+            // Observers and Kafka clients subscribe too.
+            let named = if wants == Permission::Read { Permission::Subscribe } else { wants };
+            let action = named.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();
             self.record(caller, &action, || on.to_string(), Some(denial));
         })?;
         self.ledger.record(view, caller, wants, on);
+        Ok(())
+    }
+
+    /// Authorizes the use of a consumer group by a caller that may subscribe to its topic. Records a denial.
+    ///
+    /// # Errors
+    /// Returns the errors of `weft_cluster_registry::access::check_group`.
+    pub fn check_group(&self, view: &ClusterView, caller: &Caller, request: GroupRequest<'_>) -> Result<(), Error> {
+        let used = access::check_group(view, caller, request).inspect_err(|denial| {
+            self.record(caller, "use group", || format!("group {} of {}", request.name, request.topic), Some(denial));
+        })?;
+        if used == Permission::Admin {
+            self.ledger.record(view, caller, used, request.topic);
+        }
         Ok(())
     }
 

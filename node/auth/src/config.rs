@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use weft_common::address::redact_url;
 use weft_host::InvalidSetting;
 
+const DEFAULT_PREFIX: &str = "jwt:";
 /// The maximum of `leeway`.
 const LEEWAY_MAX: Duration = Duration::from_secs(300);
 /// The minimum of `keys_age_max`. Keys must outlive several refresh intervals.
@@ -35,7 +36,7 @@ pub struct JwtConfig {
     pub keys_age_max: Duration,
     /// PEM file of the CAs trusted for the JWKS URL. If empty, the system's trust store is used.
     pub tls_ca: PathBuf,
-    /// Text that is put before the subjects and groups of this issuer's tokens, such as `partner:`.
+    /// Text that is put before the subjects and groups of this issuer's tokens, such as `partner:`. If empty, `jwt:`.
     pub prefix: String,
 }
 
@@ -56,6 +57,11 @@ impl Default for JwtConfig {
 }
 
 impl JwtConfig {
+    /// Returns the prefix of this issuer's names. It is never empty, so its users cannot take the names of other credentials.
+    pub(super) fn name_prefix(&self) -> &str {
+        if self.prefix.is_empty() { DEFAULT_PREFIX } else { &self.prefix }
+    }
+
     /// Returns `jwks` as a URL, or `None` if it is a file.
     pub(super) fn url(&self) -> Option<Uri> {
         self.jwks.contains("://").then(|| self.jwks.parse().ok()).flatten()

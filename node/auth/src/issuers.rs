@@ -1,6 +1,6 @@
 //! The issuers of JSON Web Tokens that a node trusts, and the names that belong to each.
 //!
-//! No issuer can name another's principals or groups: each of `access.issuers` has a prefix, and Kubernetes has its own names.
+//! No issuer can name another's principals or groups: each configured one has a prefix, and Kubernetes has its own names.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const KUBERNETES_NAMES: &str = "system:serviceaccount";
 /// The names that an issuer's tokens can have.
 #[derive(Clone, Debug)]
 pub(crate) enum IssuerNames {
-    /// All but those with one of these prefixes.
+    /// Those with the issuer's prefix, except those with one of these prefixes.
     Except(Vec<String>),
     /// Those of ServiceAccounts.
     Kubernetes,
@@ -36,7 +36,10 @@ impl IssuerNames {
     /// Returns the caller of a verified token under its final names.
     pub(crate) fn apply(&self, prefix: &str, caller: Caller) -> Result<Caller, TokenRejection> {
         let Credential::Claims(claims) = &caller.credential else { return Ok(caller) };
-        let principal = format!("{prefix}{}", caller.principal);
+        let principal = match self {
+            IssuerNames::Except(_) => format!("{prefix}{}", caller.principal),
+            IssuerNames::Kubernetes => caller.principal.to_string(),
+        };
         let foreign = || TokenRejection(RejectReason::Subject, format!("its issuer cannot name {}", shown(&principal)));
         let groups = match self {
             IssuerNames::Kubernetes => {
@@ -67,9 +70,11 @@ impl AccessConfig {
 
     /// Returns the prefixes that belong to other issuers than the one in `table`.
     fn reserved_prefixes(&self, table: &str) -> Vec<String> {
-        let others = self.configured_issuers().filter(|(other, issuer)| other != table && !issuer.prefix.is_empty());
+        let others = self
+            .configured_issuers()
+            .filter(|(other, issuer)| other != table && (other == "access.jwt" || !issuer.prefix.is_empty()));
         others
-            .map(|(_, issuer)| issuer.prefix.clone())
+            .map(|(_, issuer)| issuer.name_prefix().to_owned())
             .chain(self.service_accounts.then(|| KUBERNETES_NAMES.into()))
             .collect()
     }
@@ -85,7 +90,7 @@ impl AccessConfig {
                     "prefix",
                     "is empty, so this issuer could name the users of another: set it to a text such as \"partner:\"",
                 )
-            } else if self.reserved_prefixes(&table).iter().any(|other| issuer.prefix.starts_with(other)) {
+            } else if self.reserved_prefixes(&table).iter().any(|other| issuer.name_prefix().starts_with(other)) {
                 ("prefix", "begins with the prefix of another issuer: use a different one")
             } else if self.configured_issuers().filter(|(_, other)| is_twin(other)).count() > 1 {
                 ("issuer", "is listed twice with the same audience: remove one entry")
@@ -125,8 +130,8 @@ impl IdentityProviders {
     /// Starts refreshing the keys of each issuer, every minute and on each `reload`.
     ///
     /// # Errors
-    /// Returns a message if access control is on and a file is unreadable or has no usable key. An unreachable URL is not
-    /// an error: its tokens are rejected until it responds.
+    /// Returns a message if `access.mode` is `enforce` and a file is unreadable or has no usable key.
+    /// An unreachable URL is not an error: its tokens are rejected until it responds.
     pub async fn start(
         host: &Arc<dyn Host>,
         config: &AccessConfig,
@@ -139,15 +144,21 @@ impl IdentityProviders {
         for (table, issuer) in config.configured_issuers() {
             issuers.push((IssuerNames::Except(config.reserved_prefixes(&table)), table, issuer.clone()));
         }
-        if config.service_accounts && is_enforced {
+        if config.service_accounts {
             let disk = host.disk();
-            let issuer = host.run_blocking(move || kubernetes_issuer(&*disk)).await?;
-            // `access.jwt` may already trust this cluster, for the same or another audience.
-            for (names, ..) in issuers.iter_mut().filter(|(.., it)| it.issuer == issuer.issuer && it.prefix.is_empty())
-            {
-                *names = IssuerNames::Kubernetes;
+            match host.run_blocking(move || kubernetes_issuer(&*disk)).await {
+                Ok(issuer) => {
+                    // `access.jwt` may already trust this cluster, for the same or another audience.
+                    for (names, ..) in
+                        issuers.iter_mut().filter(|(.., it)| it.issuer == issuer.issuer && it.prefix.is_empty())
+                    {
+                        *names = IssuerNames::Kubernetes;
+                    }
+                    issuers.push((IssuerNames::Kubernetes, "access.service_accounts".into(), issuer));
+                }
+                Err(reason) if is_enforced => return Err(reason),
+                Err(reason) => tracing::warn!(reason, "this node accepts no tokens of ServiceAccounts"),
             }
-            issuers.push((IssuerNames::Kubernetes, "access.service_accounts".into(), issuer));
         }
 
         let metrics = ProviderMetrics::default();

@@ -79,8 +79,7 @@ async fn get(host: &Arc<dyn Host>, url: &Uri, config: &JwtConfig) -> Result<Byte
     let port = url.port_u16().unwrap_or(if tls { 443 } else { 80 });
     let address = format!("{}:{port}", url.host().unwrap_or_default());
     let roots = if tls { roots(host, config.tls_ca.clone()).await? } else { RootCertStore::empty() };
-    let endpoint =
-        InstanceEndpoint { address: address.clone(), tls, tls_ca_pem: String::new(), tls_name: String::new() };
+    let endpoint = InstanceEndpoint { address: address.clone(), tls, ..InstanceEndpoint::default() };
     let Connection { io, .. } = Dialer::with_roots(host.clone(), roots).open(&endpoint, AppProtocol::Http1).await?;
     let text = |error: hyper::Error| error.to_string();
     let (mut server, connection) = http1::handshake(TokioIo::new(io)).await.map_err(text)?;

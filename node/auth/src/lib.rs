@@ -12,9 +12,9 @@
 //!
 //! - A token takes precedence over a certificate. An invalid token is an error, and never falls back to an anonymous
 //!   caller.
-//! - With access control enforced, a token for this node is removed from the request's headers, so services never
-//!   receive it.
-//! - No client credential can name a node, a handler or a group.
+//! - Weft's tokens are removed from a request's headers, so services never receive them. With access control enforced, so are
+//!   JSON Web Tokens for this node.
+//! - No client credential can name a node, a handler or a group, and only Weft's tokens can name `admin`.
 //! - If the provider's keys are unavailable, the error is `NOT_READY`, because clients discard a token after
 //!   `UNAUTHENTICATED`.
 
@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use weft_api::error;
@@ -47,7 +47,7 @@ use weft_cluster_registry::registry::{ADMIN, check_principal, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::{BoxFuture, Disk, Host, InvalidSetting};
 use weft_proto::internal::v1::TokenRecord;
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Error, ErrorCode, SavedUser};
 
 pub use audit::{AuditLog, AuditRecord, is_refusal};
 use config::JwtConfig;
@@ -67,7 +67,8 @@ const FILE_BYTES_MAX: u64 = 4 << 10;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessConfig {
-    /// Whether access control is enforced.
+    /// Whether access control is enforced. Once a core node has enforced it, every node does from its next start,
+    /// until an administrator runs `weft cluster access off`.
     pub mode: AccessMode,
     /// File with a token from `weft token generate`. A client that presents this token is `admin` and has all permissions. If
     /// empty, there is no such token.
@@ -156,15 +157,26 @@ pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), AccessFi
 
 /// Returns the token of an `Authorization: Bearer` header.
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    bearer_in(headers.get(AUTHORIZATION)?)
+}
+
+fn bearer_in(value: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = value.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+/// Removes Weft's tokens from a request, so that the service it is proxied to cannot use them.
+pub fn remove_tokens(headers: &mut HeaderMap) {
+    headers.remove(TOKEN_HEADER);
+    if headers.get_all(AUTHORIZATION).iter().filter_map(bearer_in).any(is_token) {
+        headers.remove(AUTHORIZATION);
+    }
 }
 
 /// Identifies callers by their credentials. Cheap to clone.
 #[derive(Clone)]
 pub struct Authenticator {
     view: watch::Receiver<Arc<ClusterView>>,
-    is_enforced: bool,
     providers: IdentityProviders,
     audit: AuditLog,
     connections: Connections,
@@ -174,11 +186,9 @@ pub struct Authenticator {
 impl Authenticator {
     /// Creates an authenticator that looks tokens up in `view`.
     pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> Authenticator {
-        let is_enforced = view.borrow().enforces_access;
         let connections = Connections::default();
         Authenticator {
             view,
-            is_enforced,
             providers: IdentityProviders::default(),
             audit: AuditLog::default(),
             connections,
@@ -193,7 +203,7 @@ impl Authenticator {
 
     /// Treats the registry as outdated until `has_caught_up` is true.
     pub fn starting_until(self, has_caught_up: watch::Receiver<bool>) -> Authenticator {
-        Authenticator { startup: self.is_enforced.then(|| startup::StartupGate::new(has_caught_up)), ..self }
+        Authenticator { startup: Some(startup::StartupGate::new(has_caught_up)), ..self }
     }
 
     /// Creates a test authenticator with access control off.
@@ -224,15 +234,20 @@ impl Authenticator {
     /// The future resolves when the registry and the identity provider's keys have been refreshed, or after a few seconds. Without
     /// it, a token that needs them gets `NOT_READY`.
     pub fn pending_refresh(&self, token: Option<&str>) -> Option<BoxFuture<'static, ()>> {
-        self.with_startup(self.key_refresh(token))
+        self.with_startup(token.is_some(), self.key_refresh(token))
     }
 
     /// Like [`Authenticator::pending_refresh`], for the token that [`Authenticator::authenticate_request`] will use.
     pub fn pending_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
-        self.with_startup(self.key_refresh_for_request(headers))
+        let has_token = headers.contains_key(TOKEN_HEADER) || bearer_token(headers).is_some_and(is_token);
+        self.with_startup(has_token, self.key_refresh_for_request(headers))
     }
 
-    fn with_startup(&self, keys: Option<BoxFuture<'static, ()>>) -> Option<BoxFuture<'static, ()>> {
+    fn with_startup(&self, has_token: bool, keys: Option<BoxFuture<'static, ()>>) -> Option<BoxFuture<'static, ()>> {
+        // A starting node may not know yet that its cluster enforces access, and would ignore the token.
+        if !has_token && !self.is_enforced() {
+            return keys;
+        }
         let Some(registry) = self.startup.as_ref().and_then(startup::StartupGate::wait) else { return keys };
         Some(Box::pin(async move {
             if let Some(keys) = keys {
@@ -243,12 +258,12 @@ impl Authenticator {
     }
 
     fn key_refresh(&self, token: Option<&str>) -> Option<BoxFuture<'static, ()>> {
-        let token = token.filter(|_| self.is_enforced)?;
+        let token = token.filter(|_| self.is_enforced())?;
         self.providers.of(token)?.refresh_for(token)
     }
 
     fn key_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
-        if !self.is_enforced || self.providers.0.is_empty() {
+        if self.providers.0.is_empty() || !self.is_enforced() {
             return None;
         }
         if let Some(token) = headers.get(TOKEN_HEADER) {
@@ -274,7 +289,8 @@ impl Authenticator {
         certified: Option<&Arc<str>>,
         from: SocketAddr,
     ) -> Result<Caller, Error> {
-        if !self.is_enforced {
+        if !self.is_enforced() {
+            remove_tokens(headers);
             return Ok(Caller::anonymous().at(from));
         }
         let own = headers.remove(TOKEN_HEADER);
@@ -286,6 +302,7 @@ impl Authenticator {
         if bearer.is_some() {
             headers.remove(AUTHORIZATION);
         }
+        remove_tokens(headers);
         let own = own.as_ref().map(|token| token.to_str().unwrap_or_default());
         self.caller(own.or(bearer.as_deref()), certified, from)
     }
@@ -332,13 +349,13 @@ impl Authenticator {
     }
 
     fn identify(&self, token: Option<&str>, certified: Option<&Arc<str>>) -> Result<Caller, Error> {
-        if !self.is_enforced {
+        if !self.is_enforced() {
             return Ok(Caller::anonymous());
         }
         if let Some(token) = token.filter(|token| !is_token(token))
             && let Some(provider) = self.providers.of(token)
         {
-            return provider.caller(token);
+            return provider.caller(token).and_then(unless_admin);
         }
         if let Some(token) = token {
             let unreadable =
@@ -350,8 +367,25 @@ impl Authenticator {
             return caller;
         }
         // A client cannot use a name that is reserved for nodes, handlers or groups, even with a valid certificate.
-        let certified = certified.filter(|name| check_principal(name).is_ok());
-        Ok(certified.map_or_else(Caller::anonymous, |name| Caller::authenticated(name, Credential::Certificate)))
+        match certified {
+            Some(name) if check_principal(name).is_ok() => {
+                unless_admin(Caller::authenticated(name, Credential::Certificate))
+            }
+            _ => Ok(Caller::anonymous()),
+        }
+    }
+
+    /// Returns the caller for a user whose password has been verified.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` if access control is enforced and the user is named `admin`.
+    pub fn user_caller(&self, user: &SavedUser, from: SocketAddr) -> Result<Caller, Error> {
+        let anonymous = Caller::anonymous().at(from);
+        if !self.is_enforced() {
+            return Ok(anonymous);
+        }
+        let caller = unless_admin(Caller::authenticated(&user.name, Credential::User(user.id)).at(from));
+        caller.inspect_err(|failure| self.audit_failed_sign_in(&anonymous, failure))
     }
 
     /// Counts a client connection on any port until the result is dropped.
@@ -361,12 +395,12 @@ impl Authenticator {
 
     /// Returns whether access control is enforced.
     pub fn is_enforced(&self) -> bool {
-        self.is_enforced
+        self.view.borrow().enforces_access
     }
 
     /// Returns whether [`Authenticator::check_known`] would succeed, without recording a denial.
     pub fn is_known(&self, caller: &Caller) -> bool {
-        !self.is_enforced || access::check_metadata(&self.view.borrow(), caller, MetadataScope::OwnTopics).is_ok()
+        access::check_metadata(&self.view.borrow(), caller, MetadataScope::OwnTopics).is_ok()
     }
 
     /// Checks that a caller may learn the nodes' addresses, as every Kafka client does.
@@ -382,11 +416,9 @@ impl Authenticator {
     /// # Errors
     /// As for [`Authenticator::check_scope`].
     pub fn check_method(&self, caller: &Caller, method: &str) -> Result<(), Error> {
-        if !self.is_enforced {
-            return Ok(());
-        }
         // Most callers need no lookup of the method.
-        if access::metadata_scope(&self.view.borrow(), caller) == Ok(MetadataScope::Everything) {
+        if access::metadata_scope(&self.view.borrow(), caller).is_ok_and(|scope| scope >= MetadataScope::OwnNamespaces)
+        {
             self.audit.record_visit(&self.view.borrow(), caller);
             return Ok(());
         }
@@ -398,15 +430,22 @@ impl Authenticator {
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
     pub fn check_scope(&self, caller: &Caller, needed: MetadataScope) -> Result<(), Error> {
-        if !self.is_enforced {
-            return Ok(());
-        }
         let checked = access::check_metadata(&self.view.borrow(), caller, needed);
         if checked.is_ok() {
             self.audit.record_visit(&self.view.borrow(), caller);
         }
         checked.inspect_err(|denial| self.audit.record(caller, "look", || "the cluster".to_owned(), Some(denial)))
     }
+}
+
+/// Nodes grant the role `admin` to the name `admin`, for the token in `access.admin_token_file`.
+fn unless_admin(caller: Caller) -> Result<Caller, Error> {
+    if *caller.principal != *ADMIN {
+        return Ok(caller);
+    }
+    let message = "the name admin is reserved for Weft's tokens, so no certificate, password or identity provider can use it: \
+                   choose another name, and grant it the role admin";
+    Err(error(ErrorCode::Unauthenticated, message))
 }
 
 /// Returns whether `text` has the form of a Weft token or of a JSON Web Token, which distinguishes it from a user's password.
@@ -423,8 +462,6 @@ pub fn new_token(host: &dyn Host) -> String {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
-
     use super::*;
 
     const FROM: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 5_000);
@@ -482,11 +519,34 @@ mod tests {
         let verified = [&good, &for_service, &expired].map(|it| open.verifies(it.trim_start_matches("Bearer ")));
         assert_eq!(verified, [true, true, false]);
         let mut shown = headers(&[(AUTHORIZATION, &good)]);
-        assert_eq!((who(&mut shown), shown.len()), (Ok("erin".into()), 0));
+        assert_eq!((who(&mut shown), shown.len()), (Ok("jwt:erin".into()), 0));
         let mut both = headers(&[(AUTHORIZATION, &good), (TOKEN_HEADER, &own)]);
         assert_eq!((who(&mut both), both.len()), (Ok("alice".into()), 1), "the service gets its own");
         let mut foreign = headers(&[(AUTHORIZATION, &token(serde_json::json!({"iss": "https://other"})))]);
         assert_eq!((who(&mut foreign), foreign.len()), (Ok("anonymous".into()), 1));
+    }
+
+    #[test]
+    fn tokens_are_removed_without_access_control() {
+        let token = Token::write(1, &[7; 32]);
+        for (sent, left) in [
+            (headers(&[(AUTHORIZATION, &format!("Bearer {token}"))]), 0),
+            (headers(&[(AUTHORIZATION, "Bearer of-the-service"), (TOKEN_HEADER, &token)]), 1),
+        ] {
+            let mut forwarded = sent.clone();
+            let caller = Authenticator::off().authenticate_request(&mut forwarded, None, FROM);
+            assert_eq!((caller, forwarded.len()), (Ok(Caller::anonymous().at(FROM)), left), "{sent:?}");
+        }
+    }
+
+    #[test]
+    fn no_certificate_or_password_is_the_built_in_administrator() {
+        let access = Authenticator::for_alice(&Token::write(1, &[7; 32]));
+        for (name, is_accepted) in [("alice", true), (ADMIN, false)] {
+            assert_eq!(access.caller(None, Some(&name.into()), FROM).is_ok(), is_accepted, "{name}");
+            let user = SavedUser { name: name.into(), ..SavedUser::default() };
+            assert_eq!(access.user_caller(&user, FROM).is_ok(), is_accepted, "{name}");
+        }
     }
 
     #[test]

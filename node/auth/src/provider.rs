@@ -238,7 +238,7 @@ impl IdentityProvider {
             return Ok(caller.clone());
         }
         let verified = jwt::verify(token, &known.keys, &self.config, now);
-        let caller = match verified.and_then(|caller| self.names.apply(&self.config.prefix, caller)) {
+        let caller = match verified.and_then(|caller| self.names.apply(self.config.name_prefix(), caller)) {
             Ok(caller) => caller,
             // Clients discard a token after `UNAUTHENTICATED`, so only a fresh key set may reject it.
             Err(TokenRejection(RejectReason::Key, _)) if known.at.elapsed() >= REFRESH_INTERVAL_MIN => {
@@ -305,7 +305,7 @@ mod tests {
         assert_eq!(provider.caller(&token).expect_err("no keys yet").code(), ErrorCode::NotReady);
         provider.set_keys(issuer.keys(), Instant::now());
         for _ in 0..2 {
-            assert_eq!(&*provider.caller(&token).expect("it is good").principal, "alice");
+            assert_eq!(&*provider.caller(&token).expect("it is good").principal, "jwt:alice");
         }
         assert_eq!(*ends.lock(), [Millis((now + 1_000_000 + 30) * 1_000)], "the second call uses the cache");
         let refused = provider.caller(&Issuer::new(2).token(&claims(json!({})))).expect_err("another key signed it");
@@ -333,7 +333,7 @@ mod tests {
             caller.map(|caller| (caller.principal.to_string(), headers.len())).map_err(|error| error.message)
         };
         assert_eq!(authenticate(json!("shop"), "alice"), Ok(("alice".into(), 1)));
-        assert_eq!(authenticate(json!(["shop", "weft"]), "alice"), Ok(("customer".into(), 0)));
+        assert_eq!(authenticate(json!(["shop", "weft"]), "alice"), Ok(("jwt:customer".into(), 0)));
         assert!(authenticate(json!("shop"), "nobody").is_err_and(|message| message.contains("wrong audience")));
     }
 

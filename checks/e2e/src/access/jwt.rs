@@ -81,12 +81,17 @@ pub(super) async fn check(
 ) -> Result<()> {
     let nodes = cluster.addresses();
     let hour = Duration::from_secs(3_600);
-    admin_cli(&["grant", "add", "reader", "group:Domain Readers"])?;
+    admin_cli(&["grant", "add", "reader", "group:jwt:Domain Readers"])?;
     let cli = |token: &str, args: &[&str]| weft(&[&["--server", &nodes[1], "--token", token], args].concat());
     let good = provider.token(json!({}), json!({}), hour)?;
     wait_until_accepted(|| cli(&good, &["topic", "list"])).await.context("a token of the provider")?;
     let publish = ["publish", "orders", "--data", "x"];
-    expect_rejected(report, "a publish of a reader of the provider", cli(&good, &publish), "dana may not publish to");
+    expect_rejected(
+        report,
+        "a publish of a reader of the provider",
+        cli(&good, &publish),
+        "jwt:dana may not publish to",
+    );
     for (header, claims, words) in [
         (json!({"alg": "none"}), json!({}), "its algorithm is not allowed"),
         (json!({"alg": "HS256"}), json!({}), "its algorithm is not allowed"),

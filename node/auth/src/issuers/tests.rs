@@ -32,11 +32,11 @@ async fn no_issuer_can_name_the_principals_or_groups_of_another() {
 
     let web = "system:serviceaccount:shop:web";
     for (key, iss, sub, expected) in [
-        (1, "company", "ann", Some("ann ops")),
+        (1, "company", "ann", Some("jwt:ann jwt:ops jwt:p:ops jwt:system:serviceaccounts")),
         (2, "partner", "ann", Some("p:ann p:ops p:p:ops p:system:serviceaccounts")),
         (3, "cluster", web, Some("system:serviceaccount:shop:web system:serviceaccounts system:serviceaccounts:shop")),
-        (1, "company", web, None),
-        (1, "company", "p:ann", None),
+        (1, "company", web, Some("jwt:system:serviceaccount:shop:web jwt:ops jwt:p:ops jwt:system:serviceaccounts")),
+        (1, "company", "p:ann", Some("jwt:p:ann jwt:ops jwt:p:ops jwt:system:serviceaccounts")),
         (3, "cluster", "ann", None),
         (1, "cluster", web, None),
         (1, "unknown", "ann", None),
@@ -78,6 +78,7 @@ fn rejects_issuers_whose_names_could_collide() {
     for (second, key) in [
         (issuer("b", ""), "access.issuers[1].prefix"),
         (issuer("b", "a:b:"), "access.issuers[1].prefix"),
+        (issuer("b", "jwt:b:"), "access.issuers[1].prefix"),
         (issuer("b", SERVICE_ACCOUNT), "access.issuers[1].prefix"),
         (issuer("a", "b:"), "access.issuers[0].issuer"),
         (issuer("", "b:"), "access.issuers[1].issuer"),
