@@ -33,12 +33,12 @@ impl LedgerKeeper {
         storage: &Storage,
         view: watch::Receiver<Arc<ClusterView>>,
     ) -> Arc<LedgerKeeper> {
-        if !view.borrow().enforces_access {
-            return Arc::new(LedgerKeeper { ledger: AccessLedger::default(), view, storage: Mutex::new(None) });
+        let ledger = AccessLedger::closed();
+        if view.borrow().enforces_access {
+            ledger.begin(&storage.observed_access().await, host.wall());
         }
-        let ledger = AccessLedger::open(&storage.observed_access().await, host.wall());
         let keeper = Arc::new(LedgerKeeper { ledger, view, storage: Mutex::new(Some(storage.clone())) });
-        tasks.spawn("access ledger", keeper.clone().run(host.clone()));
+        tasks.spawn("access ledger", keeper.clone().run(host.clone(), storage.clone()));
         keeper
     }
 
@@ -48,7 +48,16 @@ impl LedgerKeeper {
         self.storage.lock().await.take();
     }
 
-    async fn run(self: Arc<Self>, host: Arc<dyn Host>) {
+    async fn run(self: Arc<Self>, host: Arc<dyn Host>, storage: Storage) {
+        // A starting node can take its mode from the registry.
+        if self.view.clone().wait_for(|view| view.enforces_access).await.is_err() {
+            return;
+        }
+        if self.ledger.snapshot().is_none() {
+            self.ledger.begin(&storage.observed_access().await, host.wall());
+        }
+        drop(storage);
+
         let mut attempted = Instant::now();
         // The first save records when the observation began.
         let mut delay = NEW_USE_DELAY;

@@ -3,7 +3,7 @@
 use weft_batch::{handler_name, is_webhook};
 use weft_cluster_events::delivery::Config;
 use weft_cluster_registry::registry::{dead_letter_topic, names};
-use weft_common::address::redact_url;
+use weft_common::address::redact_webhook;
 use weft_proto::internal::v1::{GroupRecord, HandlerRecord, TopicRecord};
 use weft_proto::v1::{Group, GroupSettings, Topic};
 
@@ -43,7 +43,7 @@ pub fn group(record: &GroupRecord, topic: &TopicRecord) -> Group {
         fair_header: explicit.fair_header.clone(),
         ..Config::of(&explicit).settings()
     };
-    let name_of = |handler: &HandlerRecord| handler_name(&redact_url(&handler.service), handler_method(handler));
+    let name_of = |handler: &HandlerRecord| handler_name(&redact_webhook(&handler.service), handler_method(handler));
     Group {
         id: record.id,
         name: record.name.clone(),
@@ -53,6 +53,7 @@ pub fn group(record: &GroupRecord, topic: &TopicRecord) -> Group {
         created_ms: record.created_ms,
         settings: Some(settings),
         handler: record.handler.as_ref().map(name_of).unwrap_or_default(),
+        owner: record.owner.clone(),
         original_id: record.original_id,
     }
 }

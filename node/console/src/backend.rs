@@ -40,6 +40,8 @@ pub trait Backend: Send + Sync + 'static {
     /// # Errors
     /// `UNAUTHENTICATED`, `PERMISSION_DENIED`.
     fn authorize(&self) -> Result<(), Error>;
+    /// Whether the viewer may see the names and states of everything in a namespace.
+    fn may_see_namespace(&self, namespace: &str) -> bool;
 
     /// Runs `work` on the client workers.
     fn spawn(&self, work: BoxFuture<'static, ()>);

@@ -255,7 +255,7 @@ impl Console {
         &*self.backend
     }
 
-    /// Returns the history. Every role may read it, except for its Kafka groups.
+    /// Returns the history. It covers all namespaces, so a page shows only the parts that the viewer may see.
     fn history(&self) -> MutexGuard<'_, History> {
         self.inner.recorder.history()
     }

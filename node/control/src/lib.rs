@@ -25,5 +25,6 @@
 pub mod audit;
 pub mod handlers;
 pub mod instances;
+mod local_targets;
 pub mod metadata;
 pub mod ownership;

@@ -149,8 +149,6 @@ pub struct CallProxy<P: Protocol> {
 /// The load-balancing state and limits that all protocols share.
 pub struct CallRouter {
     me: NodeId,
-    /// `access.mode`.
-    enforces_access: bool,
     audit: AuditLog,
     limits: Arc<SharedLimits>,
     network_rules: Option<Arc<dyn NetworkRules>>,
@@ -244,12 +242,10 @@ impl CallRouter {
             connection_permits,
             failed,
         });
-        let enforces_access = view.borrow().enforces_access;
         Arc::new(CallRouter {
             me: links.me().id,
             slots: HeldSlots::new(links.me().id, links.me().start),
             method_kinds: forward::ownership::MethodKinds::default(),
-            enforces_access,
             audit,
             limits,
             network_rules,

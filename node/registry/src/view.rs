@@ -32,7 +32,7 @@ pub async fn compose(
     mut owners: watch::Receiver<OwnerMap>,
 ) {
     let inner = registry.inner.clone();
-    let (enforces_access, audit_topic) = {
+    let (is_configured_to_enforce, audit_topic) = {
         let first = inner.view.borrow();
         (first.enforces_access, first.audit_topic.clone())
     };
@@ -49,6 +49,8 @@ pub async fn compose(
     let mut source = registry.source();
     let delay = if inner.links.me().edge { EDGE_DETECTION_DELAY } else { Duration::ZERO };
     let mut isolation = Isolation { grace_period: ISOLATED_AFTER.saturating_sub(delay), ..Isolation::default() };
+    let mut enforces_access = is_configured_to_enforce;
+    let mut has_started = false;
     loop {
         let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::RaftReplica::leadership);
         hint.borrow_and_update();
@@ -57,6 +59,11 @@ pub async fn compose(
         let all = edge::members(&members.borrow_and_update(), &reported.borrow_and_update(), &state);
         let (judged, cut_off) = apply_peer_statuses(all, &verdicts.borrow_and_update(), inner.me);
         let reports = merge_reports(&health.borrow_and_update(), &relayed.borrow_and_update());
+        // A running node keeps its mode, because it has ignored the tokens of its open streams, and may lack an identity provider.
+        let was_enforcing = enforces_access;
+        if !has_started {
+            enforces_access = is_configured_to_enforce || state.enforces_access();
+        }
         let mut view = ClusterView {
             me: inner.me,
             registry: state,
@@ -78,7 +85,12 @@ pub async fn compose(
             false
         });
         let ending = enforces_access.then(|| next_expiry(&view, &ends.borrow_and_update())).flatten();
+        if enforces_access != was_enforcing {
+            // A request that finds the node caught up must not be checked against the previous view.
+            inner.view.send_replace(Arc::new(view.clone()));
+        }
         if view.settled() && *placed.borrow_and_update() && !needs_migration(&view.registry) {
+            has_started |= view.report_of(view.me).is_some_and(|report| !report.is_starting);
             inner.not_ready_reason.send_if_modified(|awaited| awaited.take().is_some());
         }
         inner.view.send_replace(Arc::new(view));

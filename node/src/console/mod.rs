@@ -24,7 +24,7 @@ use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::history;
-use weft_cluster_registry::access::MetadataScope;
+use weft_cluster_registry::access::{MetadataScope, may_see_namespace};
 use weft_cluster_registry::operate;
 use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
 use weft_cluster_routing::ownership;
@@ -93,7 +93,11 @@ impl Backend for ConsoleBackend {
     }
 
     fn authorize(&self) -> Result<(), Error> {
-        self.access.check_scope(&self.caller, MetadataScope::Everything)
+        self.access.check_scope(&self.caller, MetadataScope::OwnNamespaces)
+    }
+
+    fn may_see_namespace(&self, namespace: &str) -> bool {
+        may_see_namespace(&self.cluster.current_view(), &self.caller, namespace)
     }
 
     fn spawn(&self, work: BoxFuture<'static, ()>) {
@@ -105,7 +109,7 @@ impl Backend for ConsoleBackend {
     }
 
     fn status(&self) -> Result<v1::ClusterStatus, Error> {
-        self.cluster.status()
+        self.cluster.status(&self.caller)
     }
 
     fn members(&self) -> Vec<v1::Member> {
@@ -140,7 +144,7 @@ impl Backend for ConsoleBackend {
             let calls = async {
                 // A cluster without services need not send any requests.
                 match view.registry.services_all().next() {
-                    Some(_) => self.traffic(request).await.ok(),
+                    Some(_) => self.traffic.report(&Caller::node(&view.name_of(view.me)), &request).await.ok(),
                     None => Some(v1::TrafficReport::default()),
                 }
             };
@@ -150,7 +154,7 @@ impl Backend for ConsoleBackend {
     }
 
     fn topics<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Topic>> {
-        Box::pin(self.topics.list(namespace))
+        Box::pin(self.topics.list(&self.caller, namespace))
     }
 
     fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, TopicTotals>> {
@@ -212,7 +216,7 @@ impl Backend for ConsoleBackend {
     fn groups<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Group>> {
         let request =
             v1::ListGroupsRequest { namespace: namespace.to_owned(), topic: String::new(), ..Default::default() };
-        Box::pin(self.topics.groups(request))
+        Box::pin(self.topics.groups(&self.caller, request))
     }
 
     fn group<'a>(
@@ -300,15 +304,15 @@ impl Backend for ConsoleBackend {
     }
 
     fn services<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Service>> {
-        Box::pin(self.services.list(namespace))
+        Box::pin(self.services.list(&self.caller, namespace))
     }
 
     fn service<'a>(&'a self, namespace: &'a str, service: &'a str) -> BackendFuture<'a, v1::ServiceDescription> {
-        Box::pin(self.services.describe(namespace, service))
+        Box::pin(self.services.describe(&self.caller, namespace, service))
     }
 
     fn traffic(&self, request: v1::GetTrafficRequest) -> BackendFuture<'_, v1::TrafficReport> {
-        Box::pin(async move { self.traffic.report(&request).await })
+        Box::pin(async move { self.traffic.report(&self.caller, &request).await })
     }
 
     fn check_tap(&self, namespace: &str, service: &str) -> Result<(), Error> {

@@ -26,6 +26,7 @@ use super::NodeContext;
 use super::auth::AuthComponents;
 use super::peers::Peers;
 use super::planes::DataPlanes;
+use crate::config::{AccessMode, Role};
 
 /// The admin API: everything that clients can request other than publishing, subscribing and calls.
 pub(super) struct AdminApi {
@@ -72,6 +73,10 @@ impl AdminApi {
             );
             registered
         });
+        // An edge node often belongs to one application, which must not lock the others out.
+        if config.access.mode == AccessMode::Enforce && config.node.role != Role::Edge {
+            tasks.spawn("access mode", access_admin.clone().store_enforced_mode(Caller::node(name)));
+        }
         let topics = TopicAdmin::new(store.clone(), Arc::new(forward.clone()));
         let schedules = ScheduleAdmin::new(
             store.clone(),
@@ -91,7 +96,7 @@ impl AdminApi {
             backups: BackupAdmin::new(store.clone(), forward.clone(), host.clone()),
             schemas: SchemaAdmin::new(store.clone(), host.clone()),
             schedules,
-            handlers: HandlerAdmin::new(store.clone(), handlers.clone()),
+            handlers: HandlerAdmin::new(store.clone(), handlers.clone(), host.clone()),
             ownership: OwnershipAdmin::new(store.clone()),
             services: ServiceAdmin::new(store, Arc::new(instances.clone())),
             cluster: cluster.with_traffic(traffic.clone()),

@@ -63,6 +63,7 @@ impl Announcements {
             tls: true,
             tls_ca_pem: agent.ca_pem.clone(),
             tls_name: weft_tunnel::pod_tls_name(0),
+            ..InstanceEndpoint::default()
         };
         let reason = match timeout(VERIFY_TIMEOUT, self.dialer.verify(&endpoint)).await {
             Ok(Ok(())) => return Ok(()),

@@ -160,7 +160,7 @@ impl TestNode {
 
     pub async fn group(&self, topic: TopicId) -> GroupId {
         let command =
-            internal::CreateGroup { topic: topic.0, name: "g".into(), start: 1, settings: None, ack_deadline_ms: 0 };
+            internal::CreateGroup { topic: topic.0, name: "g".into(), start: 1, settings: None, ..Default::default() };
         match self.propose(registry_command::Command::CreateGroup(command)).await {
             registry_outcome::Outcome::Group(group) => GroupId(group.id),
             other => panic!("no group: {other:?}"),

@@ -77,7 +77,9 @@ impl OutboxRelay {
         };
         if self.forward.view().registry.group(TopicId(topic.id), &group.name).is_none() {
             let start = StartAt::Earliest as u32;
-            let create = CreateGroup { topic: topic.id, name: group.name.clone(), start, ..CreateGroup::default() };
+            let owner = group.owner.clone();
+            let create =
+                CreateGroup { topic: topic.id, name: group.name.clone(), start, owner, ..CreateGroup::default() };
             let created = self.change(Command::CreateGroup(create)).await;
             created.with_context(|| format!("cannot create group {} of topic {name}", group.name))?;
         }

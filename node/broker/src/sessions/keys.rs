@@ -38,7 +38,7 @@ impl SessionManager {
     ) -> BoxFuture<'a, Result<GetKeyResponse, Error>> {
         Box::pin(async move {
             let topic = self.topic(&request.namespace, &request.topic).await?;
-            self.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
+            self.check(caller, Permission::Read, Resource::Topic(&topic.namespace, &topic.name))?;
             check_keyed_topic(&topic)?;
             if request.key.is_empty() {
                 return Err(invalid("`key` is empty; specify the key to look up"));

@@ -48,7 +48,8 @@ use weft_api::checks;
 use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::access::Resource;
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource};
 use weft_cluster_registry::health::isolation_error;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::shared_limits::SharedLimits;
@@ -98,8 +99,6 @@ pub(crate) struct Inner {
     shared_consumers: tokio_util::task::TaskTracker,
     pub(crate) budget: ByteBudget,
     inboxes: ReplyInboxes,
-    /// Whether access control is disabled.
-    is_open: bool,
     audit: AuditLog,
     /// This node's shares of the namespace quotas.
     limits: Arc<SharedLimits>,
@@ -130,7 +129,6 @@ impl SessionManager {
         let round_robin = Default::default();
         let names = Arc::default();
         let schemas = schemas::Schemas::default();
-        let is_open = forward.view().is_open();
         let plain = PlainBatches::new(forward.metrics().observer_bytes.clone());
         SessionManager {
             is_compressing: false,
@@ -144,7 +142,6 @@ impl SessionManager {
                 shared_consumers: Default::default(),
                 budget,
                 inboxes,
-                is_open,
                 audit,
                 limits: Arc::default(),
                 names,
@@ -222,13 +219,23 @@ impl SessionManager {
     ///
     /// The errors of `access::check` and `quota::connect`.
     pub fn check(&self, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), Error> {
-        if !self.inner.is_open {
-            self.inner.audit.check(&self.inner.forward.view(), caller, wants, on)?;
-        }
+        self.inner.audit.check(&self.inner.forward.view(), caller, wants, on)?;
         match on {
             Resource::Topic(namespace, _) if caller.via.is_new() => self.connect(caller, namespace),
             _ => Ok(()),
         }
+    }
+
+    /// Authorizes a caller that may subscribe to the topic for one of its groups. A group that this node does not know is checked as a
+    /// new one.
+    fn check_group(&self, caller: &Caller, namespace: &str, topic: &str, name: &str) -> Result<(), Error> {
+        let view = self.inner.forward.view();
+        let record = view.registry.topic(namespace, topic);
+        let request = match record.and_then(|record| Some((record, view.registry.group(TopicId(record.id), name)?))) {
+            Some((record, group)) => GroupRequest::of(record, group, GroupUse::Join),
+            None => GroupRequest::to_create(Resource::Topic(namespace, topic), name),
+        };
+        self.inner.audit.check_group(&view, caller, request)
     }
 
     /// Resolves with the error once the caller loses the permission.
@@ -238,7 +245,7 @@ impl SessionManager {
             if let Err(refusal) = self.check(caller, wants, on) {
                 return refusal;
             }
-            if self.inner.is_open || view.changed().await.is_err() {
+            if view.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
         }

@@ -14,7 +14,7 @@ use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ClientEpochs, Config};
 use weft_cluster_events::observer_start::{start_offset, watch_of};
-use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource, new_group_owner};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::registry::continues_topic;
 use weft_proto::internal::v1::{
@@ -144,9 +144,6 @@ async fn relay<E: ProtocolError>(
             let partitions = settings.topic.as_ref().map_or(0, |topic| topic.partitions);
             subscription.follow_partitions(&sessions.inner.forward, partitions);
             subscription.settings_changed(settings);
-        }
-        if !sessions.inner.is_open {
-            watch.authorize(&sessions.inner.forward.view()).map_err(E::from_api_error)?;
         }
         if let Some(error) = subscription.missed.take() {
             // Events from before the gap may have arrived together with it.
@@ -424,7 +421,8 @@ fn check_flow_control(open: &SubscribeOpen) -> Result<(), Error> {
 /// Looks up the topic, authorizes the caller, and checks `topic_id`.
 async fn find_topic(sessions: &SessionManager, caller: &Caller, open: &SubscribeOpen) -> Result<TopicRecord, Error> {
     let mut topic = sessions.topic(&open.namespace, &open.topic).await?;
-    sessions.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
+    let wants = if open.group.is_empty() { Permission::Read } else { Permission::Subscribe };
+    sessions.check(caller, wants, Resource::Topic(&topic.namespace, &topic.name))?;
     let is_unknown = |index: &u32| *index >= topic.partitions;
     let claimed = open.claims.iter().flat_map(|claims| &claims.ranges).map(|range| &range.partition);
     if open.topic_id > topic.id || open.partition.iter().chain(open.offsets.keys()).chain(claimed).any(is_unknown) {
@@ -454,8 +452,8 @@ fn is_new(group: &GroupRecord, registry: &State) -> bool {
     Duration::from_millis(u64::try_from(age_ms).unwrap_or(0)) < GROUP_TIMEOUT
 }
 
-/// Returns the group, and creates it if it does not exist.
-async fn join(
+/// Returns the group if the caller may join it, and creates it if it does not exist.
+pub(super) async fn join(
     sessions: &SessionManager,
     caller: &Caller,
     open: &SubscribeOpen,
@@ -471,15 +469,26 @@ async fn join(
         let message = "partition, offsets, until_end and name apply only to observers; a group consumes all partitions";
         return Err(weft_api::error(ErrorCode::InvalidArgument, message));
     }
-    if let Some(group) = sessions.inner.forward.view().registry.group(TopicId(topic.id), &open.group) {
+
+    let view = sessions.inner.forward.view();
+    let audit = &sessions.inner.audit;
+    if let Some(group) = view.registry.group(TopicId(topic.id), &open.group) {
+        audit.check_group(&view, caller, GroupRequest::of(topic, group, GroupUse::Join))?;
         return Ok(group.clone());
     }
+    let on = Resource::Topic(&topic.namespace, &topic.name);
+    audit.check_group(&view, caller, GroupRequest::to_create(on, &open.group))?;
+
+    let owner = new_group_owner(&view, caller, on);
     let name = open.group.clone();
     let filter = (!open.filter.is_empty()).then(|| open.filter.clone());
     let settings = Some(GroupSettings { ack_deadline_ms, filter, ..GroupSettings::default() });
-    let command = CreateGroup { topic: topic.id, name, start, settings, ack_deadline_ms: 0 };
+    let command = CreateGroup { topic: topic.id, name, start, settings, ack_deadline_ms: 0, owner };
     match sessions.propose(caller, registry_command::Command::CreateGroup(command)).await? {
-        registry_outcome::Outcome::Group(group) => Ok(group),
+        // Another caller may have created it first.
+        registry_outcome::Outcome::Group(group) => {
+            audit.check_group(&view, caller, GroupRequest::of(topic, &group, GroupUse::Join)).map(|()| group)
+        }
         _ => Err(weft_api::error(ErrorCode::Internal, "the registry returned a result that is not a group")),
     }
 }

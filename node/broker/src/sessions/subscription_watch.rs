@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 use weft_api::records;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
-use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::access::{self, GroupRequest, GroupUse, Resource};
 use weft_cluster_registry::registry::REDIRECT_DELAY;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::{Error, ErrorCode, Group, Permission, SubscribeOpened, SubscribeSettings, Topic};
@@ -117,13 +117,13 @@ impl SubscriptionWatch {
         if self.group.is_none() && now < deadline { Ok(()) } else { redirect }
     }
 
-    /// Checks that the caller may still subscribe to the topic.
-    pub(super) fn authorize(&self, view: &ClusterView) -> Result<(), Error> {
-        access::check(
-            view,
-            &self.caller,
-            Permission::Subscribe,
-            Resource::Topic(&self.topic.namespace, &self.topic.name),
-        )
+    /// Checks that the caller may still read the topic, and use the group.
+    fn authorize(&self, view: &ClusterView) -> Result<(), Error> {
+        let topic = Resource::Topic(&self.topic.namespace, &self.topic.name);
+        let Some(group) = &self.group else { return access::check(view, &self.caller, Permission::Read, topic) };
+        access::check(view, &self.caller, Permission::Subscribe, topic)?;
+        let owners = std::slice::from_ref(&group.owner);
+        let request = GroupRequest { topic, name: &group.name, owners, usage: GroupUse::Join };
+        access::check_group(view, &self.caller, request).map(drop)
     }
 }

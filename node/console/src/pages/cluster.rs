@@ -31,7 +31,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     found.extend(problems::of_services(&all_services?, report.as_ref().unwrap_or(&Default::default())));
     let (calls, events, omits_groups) = {
         let history = console.history();
-        found.extend(problems::of_groups(&history));
+        found.extend(problems::of_groups(&history, backend));
         found.extend(problems::of_kafka_groups(&history, backend));
         (history.points(&SeriesKey::Calls), history.points(&SeriesKey::Events), history.omits_groups)
     };

@@ -86,10 +86,10 @@ pub(super) fn service_problems(service: &Service, traffic: Option<&ServiceTraffi
     [none, calls, checks, limits].into_iter().flatten().collect()
 }
 
-/// Returns the problems of the groups in the latest sample.
-pub(super) fn of_groups(history: &History) -> Vec<Problem> {
+/// Returns the problems of the groups in the latest sample that the viewer may see.
+pub(super) fn of_groups(history: &History, backend: &dyn Backend) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for group in &history.groups {
+    for group in history.groups.iter().filter(|group| backend.may_see_namespace(&group.namespace)) {
         let segments = ["groups", group.topic.as_str(), group.name.as_str()];
         let mut add = |state, text| problems.push(Problem::new(state, "Group", &group.namespace, &segments, text));
         if let Some(progress) = group.progress.filter(|progress| progress.lag > 0 || progress.failing.is_some()) {

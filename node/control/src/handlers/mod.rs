@@ -31,7 +31,7 @@ use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
 use weft_cluster_events::rejections;
-use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::access::{self, GroupRequest, GroupUse, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::observed_access::AccessLedger;
 use weft_host::{BoxFuture, Host, Tasks};
@@ -302,13 +302,16 @@ impl HandlerDispatcher {
         request: FinishEventRequest,
         ledger: &AccessLedger,
     ) -> Result<(), Error> {
-        let partition = DeliveryToken::parse(&request.token)?.partition;
+        let DeliveryToken { partition, group, .. } = DeliveryToken::parse(&request.token)?;
         let response = check(&request)?;
         let namespace = {
             let view = self.view.borrow();
             let topic = view.registry.topic_by_id(partition.topic);
             let on = topic.map_or(Resource::Cluster, |topic| Resource::Topic(&topic.namespace, &topic.name));
             access::check(&view, caller, Permission::Subscribe, on)?;
+            if let Some((topic, group)) = topic.zip(view.registry.group_by_id(group)) {
+                access::check_group(&view, caller, GroupRequest::of(topic, group, GroupUse::Join))?;
+            }
             ledger.record(&view, caller, Permission::Subscribe, on);
             topic.map(|topic| topic.namespace.clone()).unwrap_or_default()
         };

@@ -28,7 +28,7 @@ use weft_cluster_events::delivery::Config;
 use weft_cluster_registry::registry::takes_batches;
 use weft_cluster_routing::route;
 use weft_common::Backoff;
-use weft_common::address::redact_url;
+use weft_common::address::redact_webhook;
 use weft_proto::internal::v1::deliver_request::Frame;
 use weft_proto::internal::v1::{DeliveryHolder, RoutedOutput, deliver_response};
 use weft_proto::v1::{Delivery, Error, ErrorCode, HandleResponse, HandlerState, OffsetRange};
@@ -216,7 +216,7 @@ impl PushTask {
         let options = ConsumerOptions {
             holder: Some(DeliveryHolder { id: consumer, stream: 0, uses_tokens: true }),
             claims: Vec::new(),
-            handler: Some(handler_name(&redact_url(&self.spec.handler.service), &self.spec.handler.method)),
+            handler: Some(handler_name(&redact_webhook(&self.spec.handler.service), &self.spec.handler.method)),
         };
         let streams = shared.forward.consume(&spec, options);
         Box::pin(PushSession::new(self, limits).run(streams)).await;

@@ -180,6 +180,9 @@ impl InstanceManager {
         // The registry sets these fields too, but the health check needs them first.
         instance.namespace = put.namespace.clone();
         instance.service = put.service.clone();
+        let view = inner.registry.view().borrow().clone();
+        instance.denies_local_address =
+            crate::local_targets::check(&inner.host, &view, caller, &instance.address).await?;
         self.check_address(&instance.address).await?;
         if put.service.starts_with(THRIFT) {
             weft_cluster_registry::registry::ThriftConnections::of(&put.service, instance)?;

@@ -7,18 +7,22 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use weft_api::error;
 use weft_auth::new_token;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{Resource, Token, without_secrets};
 use weft_cluster_registry::registry::ADMIN;
 use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{DeleteRole, GrantRole, PutToken, RevokeToken, SetQuota, SetRole, TokenRecord};
-use weft_proto::v1::{self, Permission};
+use weft_proto::internal::v1::{
+    DeleteRole, GrantRole, PutToken, RevokeToken, SetAccessMode, SetQuota, SetRole, TokenRecord,
+};
+use weft_proto::v1::{self, ErrorCode, Permission};
 
 use super::{MetadataStore, unexpected};
 
-/// Delay between attempts to store the administrator's token.
+/// Delay between attempts to store the administrator's token or the access mode.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Manages roles, grants, tokens and quotas. Cheap to clone.
@@ -151,6 +155,44 @@ impl AccessAdmin {
             self.store.settled()?;
             let id = without_secrets(&id);
             self.store.change(caller, Command::RevokeToken(RevokeToken { id, last })).await.map(drop)
+        })
+    }
+
+    /// Sets whether every node that starts enforces access control.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the request has no mode, or `FEATURE_LEVEL`.
+    pub fn set_mode<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::SetAccessModeRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let missing = || error(ErrorCode::InvalidArgument, "`enforced` is missing: set it to true or false");
+            let is_enforced = request.enforced.ok_or_else(missing)?;
+            self.store.change(caller, Command::SetAccessMode(SetAccessMode { is_enforced })).await.map(drop)
+        })
+    }
+
+    /// Records once that the cluster enforces access control, as soon as its feature level allows. `node` is this node's identity.
+    pub fn store_enforced_mode(self, node: Caller) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut views = self.store.views();
+            while views
+                .wait_for(|view| view.settled() && view.registry.supports(Feature::ClusterAccessMode))
+                .await
+                .is_ok()
+            {
+                if self.store.view().registry.enforces_access() {
+                    return;
+                }
+                match self.store.change(&node, Command::SetAccessMode(SetAccessMode { is_enforced: true })).await {
+                    Ok(_) => return,
+                    Err(error) => tracing::warn!(reason = error.message, "cannot store the access mode; will retry"),
+                }
+                sleep(RETRY_AFTER).await;
+            }
         })
     }
 

@@ -51,7 +51,7 @@ impl BackupAdmin {
         Box::pin(async move {
             let v1::ExportPartitionRequest { topic, namespace, partition, from_ticket, since_cut } = request;
             let topic = self.topic(&namespace, &topic, partition).await?;
-            self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
+            self.store.check(caller, Permission::Read, Resource::Topic(&topic.namespace, &topic.name))?;
             if since_cut.is_some() {
                 self.check_admin(caller)?;
             }

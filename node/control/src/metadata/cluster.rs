@@ -11,6 +11,7 @@ pub use weft_cluster_control::health::ClusterLoad;
 use weft_cluster_control::planner;
 use weft_cluster_registry::access::{self, MetadataScope, Resource};
 use weft_cluster_registry::operate::{self, Leader};
+use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::durable::BLOCKED_QUEUE_PREFIX;
 use weft_host::BoxFuture;
@@ -137,13 +138,23 @@ impl ClusterAdmin {
         self.store.view()
     }
 
-    /// Returns the cluster's status.
+    /// Returns the cluster's status. Its texts can name any topic or service, so they need a role in all namespaces.
     ///
     /// # Errors
     /// As for `view`.
-    pub fn status(&self) -> Result<v1::ClusterStatus, v1::Error> {
-        self.membership_view()?;
-        Ok(self.current_status())
+    pub fn status(&self, caller: &Caller) -> Result<v1::ClusterStatus, v1::Error> {
+        let view = self.membership_view()?;
+        let mut status = self.current_status();
+        if access::metadata_scope(&view, caller) == Ok(MetadataScope::Everything) {
+            return Ok(status);
+        }
+        if !status.healthy {
+            status.problems = vec!["the cluster has problems; listing them needs a role with `--in '*'`".to_owned()];
+        }
+        status.warnings.clear();
+        status.blocked_queues.clear();
+        status.mirrors.clear();
+        Ok(status)
     }
 
     /// Returns the cluster's status, even if this node has not caught up.
@@ -223,10 +234,18 @@ impl ClusterAdmin {
     ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>> {
         Box::pin(async move {
             let view = self.view()?;
+            let query = DecisionQuery::read(&view, &request.namespace, &request.about);
+            let namespace = match &query {
+                // A node's decisions name the instances of all services, and a trace can pass through any.
+                Ok(DecisionQuery::Node(_) | DecisionQuery::Call(_)) => ALL_NAMESPACES,
+                _ => &request.namespace,
+            };
+            self.store.check_namespace(caller, namespace)?;
+
             let service_states = async {
-                match (&self.traffic, DecisionQuery::read(&view, &request.namespace, &request.about)) {
+                match (&self.traffic, query) {
                     (Some(traffic), Ok(DecisionQuery::Service { namespace, name })) => {
-                        traffic.states(namespace, name).await
+                        traffic.states(caller, namespace, name).await
                     }
                     _ => Vec::new(),
                 }
@@ -263,9 +282,7 @@ impl ClusterAdmin {
     pub fn redirect_addresses(&self, caller: &Caller) -> Vec<String> {
         let view = self.store.view();
         match (view.registry.redirect(), access::metadata_scope(&view, caller)) {
-            (Some(redirect), Ok(MetadataScope::OwnTopics | MetadataScope::Everything)) => {
-                redirect.client_addresses.clone()
-            }
+            (Some(redirect), Ok(scope)) if scope >= MetadataScope::OwnTopics => redirect.client_addresses.clone(),
             _ => Vec::new(),
         }
     }

@@ -8,10 +8,10 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::policy::CallTarget;
-use weft_cluster_registry::registry::{State, http_path, names};
+use weft_cluster_registry::registry::{State, Webhook, http_path, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_common::address::redact_url;
-use weft_host::BoxFuture;
+use weft_common::address::redact_webhook;
+use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
@@ -22,6 +22,7 @@ use weft_proto::v1::{self, GroupSettings, Permission};
 use super::topics::unknown_topic;
 use super::{MetadataStore, unexpected};
 use crate::handlers::HandlerDispatcher;
+use crate::local_targets;
 
 /// Manages the handlers of consumer groups. Cheap to clone.
 ///
@@ -31,12 +32,13 @@ use crate::handlers::HandlerDispatcher;
 pub struct HandlerAdmin {
     store: MetadataStore,
     handlers: HandlerDispatcher,
+    host: Arc<dyn Host>,
 }
 
 impl HandlerAdmin {
     /// Creates the API on top of `store`.
-    pub fn new(store: MetadataStore, handlers: HandlerDispatcher) -> HandlerAdmin {
-        HandlerAdmin { store, handlers }
+    pub fn new(store: MetadataStore, handlers: HandlerDispatcher, host: Arc<dyn Host>) -> HandlerAdmin {
+        HandlerAdmin { store, handlers, host }
     }
 
     /// Binds a group to a handler, replacing any previous one. Creates the group if it does not exist.
@@ -59,16 +61,18 @@ impl HandlerAdmin {
             let handler = checks::handler_record(service, method, structured)?;
             let signing_keys = checks::signing_keys(&handler, &secrets)?;
             let record = self.topic(&namespace, &topic).await?;
+            // Checked first, so that a rejected request neither creates nor changes a group.
+            let allowed = self.check_binding(caller, &record, &handler).await;
+            let denies_local_webhook =
+                allowed.inspect_err(|failure| self.store.audit_denial(caller, "bind handler", failure))?;
             let bind = Command::BindHandler(BindHandler {
                 topic: record.id,
                 group: group.clone(),
                 handler: Some(handler.clone()),
                 instead_of: None,
                 signing_keys,
+                denies_local_webhook,
             });
-            // Checked first, so that a rejected request leaves no group behind.
-            let allowed = check_may_call(&self.store.view(), caller, &record.namespace, &handler);
-            allowed.inspect_err(|failure| self.store.audit_denial(caller, "bind handler", failure))?;
 
             let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
             let create = CreateGroup {
@@ -76,7 +80,7 @@ impl HandlerAdmin {
                 name: group.clone(),
                 start,
                 settings: Some(settings.clone()),
-                ack_deadline_ms: 0,
+                ..CreateGroup::default()
             };
             let Outcome::Group(known) = self.store.change(caller, Command::CreateGroup(create)).await? else {
                 return Err(unexpected());
@@ -133,6 +137,7 @@ impl HandlerAdmin {
             if !topic.is_empty() {
                 checks::topic(&namespace, &topic)?;
             }
+            self.store.check_namespace(caller, &namespace)?;
             let registry = self.store.newest().await;
             if !topic.is_empty() && registry.topic(&namespace, &topic).is_none() {
                 return Err(unknown_topic(&namespace, &topic));
@@ -173,6 +178,22 @@ impl HandlerAdmin {
         })
     }
 
+    /// Authorizes a binding. Returns whether its webhook must be kept from local addresses.
+    async fn check_binding(
+        &self,
+        caller: &Caller,
+        topic: &TopicRecord,
+        handler: &HandlerRecord,
+    ) -> Result<bool, v1::Error> {
+        let view = self.store.view();
+        access::check(&view, caller, Permission::Admin, Resource::Topic(&topic.namespace, &topic.name))?;
+        check_may_call(&view, caller, &topic.namespace, handler)?;
+        match Webhook::read(&handler.service) {
+            Ok(webhook) => local_targets::check(&self.host, &view, caller, &webhook.address).await,
+            Err(_) => Ok(false),
+        }
+    }
+
     async fn topic(&self, namespace: &str, name: &str) -> Result<TopicRecord, v1::Error> {
         let registry: Arc<State> = self.store.with(|registry| registry.topic(namespace, name).is_some()).await?;
         registry.topic(namespace, name).cloned().ok_or_else(|| unknown_topic(namespace, name))
@@ -189,7 +210,7 @@ fn check_may_call(
 ) -> Result<(), v1::Error> {
     let Some(path) = http_path(handler) else { return Ok(()) };
     let service = &handler.service;
-    access::check_call(view, caller, namespace, service, &CallTarget { service, method: "POST", path: &path })
+    access::check_call_roles(view, caller, namespace, service, &CallTarget { service, method: "POST", path: &path })
 }
 
 /// Returns the status of a handler that has not been called yet.
@@ -202,7 +223,7 @@ fn initial_stat(now_ms: i64) -> HandlerStat {
 fn redact_for(caller: &Caller, view: &ClusterView, topic: &TopicRecord, handler: v1::Handler) -> v1::Handler {
     match access::check(view, caller, Permission::Admin, Resource::Topic(&topic.namespace, &topic.name)) {
         Ok(()) => handler,
-        Err(_) => v1::Handler { service: redact_url(&handler.service), ..handler },
+        Err(_) => v1::Handler { service: redact_webhook(&handler.service), ..handler },
     }
 }
 
@@ -256,7 +277,7 @@ mod tests {
         let url = "https://shop.example/events?key=5ec2e7";
         assert_eq!(seen(&anonymous, url), url, "access is not enforced");
         fake.change(|view| view.enforces_access = true);
-        assert_eq!(seen(&anonymous, url), "https://shop.example/events?(left out)");
+        assert_eq!(seen(&anonymous, url), "https://shop.example/(left out)");
         assert_eq!(seen(&anonymous, "shop.Billing"), "shop.Billing");
         assert_eq!(seen(&Caller::node("n1"), url), url);
     }

@@ -102,6 +102,6 @@ fn visible(members: Vec<Member>, scope: MetadataScope) -> Vec<Member> {
     match scope {
         MetadataScope::OwnCalls => Vec::new(),
         MetadataScope::OwnTopics => members.into_iter().map(for_failover).collect(),
-        MetadataScope::Everything => members,
+        MetadataScope::OwnNamespaces | MetadataScope::Everything => members,
     }
 }

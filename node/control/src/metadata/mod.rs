@@ -26,8 +26,8 @@ use tokio::sync::watch;
 use weft_api::error;
 use weft_auth::{AuditLog, is_refusal};
 use weft_cluster_base::caller::Caller;
-use weft_cluster_registry::access::{self as rules, Resource};
-use weft_cluster_registry::registry::{self, State};
+use weft_cluster_registry::access::{self as rules, GroupRequest, Resource};
+use weft_cluster_registry::registry::{self, State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
@@ -118,6 +118,33 @@ impl MetadataStore {
     /// As for `weft_cluster_registry::access::check`.
     pub fn check(&self, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), v1::Error> {
         self.audit.check(&self.view.borrow(), caller, wants, on)
+    }
+
+    /// Authorizes a use of a consumer group, which includes the permission to subscribe to its topic. Audits a denial.
+    fn check_group(&self, caller: &Caller, request: GroupRequest<'_>) -> Result<(), v1::Error> {
+        self.check(caller, Permission::Subscribe, request.topic)?;
+        self.audit.check_group(&self.view.borrow(), caller, request)
+    }
+
+    /// Checks that a caller may read the metadata of a namespace, or with `*` that of all. Audits a denial.
+    fn check_namespace(&self, caller: &Caller, namespace: &str) -> Result<(), v1::Error> {
+        let view = self.view();
+        let (checked, on) = if namespace == names::ALL_NAMESPACES {
+            (rules::check_metadata(&view, caller, rules::MetadataScope::Everything), Resource::Cluster)
+        } else {
+            (rules::check_namespace_metadata(&view, caller, namespace), Resource::AnyTopic(namespace))
+        };
+        checked.inspect_err(|denial| self.audit.record(caller, "look", || on.to_string(), Some(denial)))?;
+        self.record_use(caller, Permission::Unspecified, on);
+        Ok(())
+    }
+
+    /// Checks that a caller may read the metadata of a topic, which need not exist. Audits a denial.
+    fn check_topic(&self, caller: &Caller, namespace: &str, topic: &str) -> Result<(), v1::Error> {
+        if rules::may_see_topic(&self.view(), caller, namespace, topic) {
+            return Ok(());
+        }
+        self.check_namespace(caller, namespace)
     }
 
     /// Records the use of a permission that [`MetadataStore::check`] has not seen, if the caller has it.
@@ -256,7 +283,7 @@ mod tests {
                 name: "g".into(),
                 start: 1,
                 settings: Some(settings),
-                ack_deadline_ms: 0,
+                ..CreateGroup::default()
             })
         };
         let refused = store.change(&caller, parking("audit")).await.expect_err("the audit topic is protected");

@@ -40,11 +40,13 @@ impl OwnershipAdmin {
     /// `UNKNOWN_SERVICE`, or `FAILED_PRECONDITION` if the service is not owned.
     pub fn describe<'a>(
         &'a self,
+        caller: &'a Caller,
         request: &'a v1::DescribeSlotsRequest,
     ) -> BoxFuture<'a, Result<v1::DescribeSlotsResponse, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
             checks::service(&request.namespace, &request.service)?;
+            self.store.check_namespace(caller, &request.namespace)?;
             let registry = self.store.newest().await;
             let service = find_service(&registry, &request.namespace, &request.service)?;
             let mut description = ownership::describe(&registry, service).ok_or_else(|| {

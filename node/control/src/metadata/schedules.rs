@@ -91,6 +91,7 @@ impl ScheduleAdmin {
         Box::pin(async move {
             self.store.settled()?;
             checks::name("namespace", names::namespace_or_default(namespace))?;
+            self.store.check_namespace(caller, namespace)?;
             let registry = self.store.newest().await;
             let view = self.store.view();
             let seen = |record: &ScheduleRecord| redact_for(caller, &view, record.schedule.clone().unwrap_or_default());
@@ -144,6 +145,7 @@ impl ScheduleAdmin {
     ) -> BoxFuture<'a, Result<v1::ScheduleDescription, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
+            self.store.check_namespace(caller, &request.namespace)?;
             let (record, partition) = self.find(&request).await?;
             let stats = self.forward.stats(caller, &[partition], None, STATS_TIMEOUT).await;
             // A shard that does not have the schedule yet has published none of its ticks.
@@ -203,6 +205,7 @@ impl ScheduleAdmin {
             if cancel {
                 self.store.check(caller, Permission::Publish, Resource::Topic(&namespace, &topic))?;
             }
+            self.store.check_topic(caller, &namespace, &topic)?;
             let (topic, _, partitions) = self.topic(&namespace, &topic).await?;
             if partition >= partitions {
                 let message =
@@ -239,11 +242,7 @@ impl ScheduleAdmin {
 /// Removes a schedule's event unless the caller may publish or subscribe to its topic.
 fn redact_for(caller: &Caller, view: &ClusterView, schedule: v1::Schedule) -> v1::Schedule {
     let may = |wants| access::check(view, caller, wants, Resource::Topic(&schedule.namespace, &schedule.topic)).is_ok();
-    if may(Permission::Subscribe) || may(Permission::Publish) {
-        schedule
-    } else {
-        v1::Schedule { event: None, ..schedule }
-    }
+    if may(Permission::Read) || may(Permission::Publish) { schedule } else { v1::Schedule { event: None, ..schedule } }
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ impl SchemaAdmin {
     ) -> BoxFuture<'a, Result<v1::Schema, v1::Error>> {
         Box::pin(async move {
             let v1::SetSchemaRequest { topic, namespace, definition, compatibility, restored } = request;
-            let (topic, record) = self.find(&namespace, &topic).await?;
+            let (topic, record) = self.find(caller, &namespace, &topic).await?;
             let definition = definition.unwrap_or_default();
             let rule = rule(compatibility, record.as_ref())?;
             let versions = record.unwrap_or_default().versions;
@@ -74,10 +74,15 @@ impl SchemaAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the namespace name is invalid.
-    pub fn list<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Vec<v1::Schema>, v1::Error>> {
+    pub fn list<'a>(
+        &'a self,
+        caller: &'a Caller,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<v1::Schema>, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
             checks::name("namespace", names::namespace_or_default(namespace))?;
+            self.store.check_namespace(caller, namespace)?;
             let registry = self.store.newest().await;
             let schemas = registry.topics(namespace).filter_map(|topic| {
                 let record = registry.schema_of(TopicId(topic.id))?;
@@ -92,10 +97,14 @@ impl SchemaAdmin {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC` or `NOT_FOUND`.
-    pub fn describe(&self, request: v1::DescribeSchemaRequest) -> BoxFuture<'_, Result<v1::Schema, v1::Error>> {
+    pub fn describe<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::DescribeSchemaRequest,
+    ) -> BoxFuture<'a, Result<v1::Schema, v1::Error>> {
         Box::pin(async move {
             let v1::DescribeSchemaRequest { topic, namespace, version } = request;
-            let (topic, record) = self.find(&namespace, &topic).await?;
+            let (topic, record) = self.find(caller, &namespace, &topic).await?;
             let record = record.ok_or_else(|| no_schema(&topic))?;
             let is_it = |it: &&SchemaVersion| version == 0 || it.version == version;
             let found = record.versions.iter().rev().find(is_it);
@@ -122,7 +131,7 @@ impl SchemaAdmin {
         request: v1::DeleteSchemaRequest,
     ) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
-            let (topic, record) = self.find(&request.namespace, &request.topic).await?;
+            let (topic, record) = self.find(caller, &request.namespace, &request.topic).await?;
             record.ok_or_else(|| no_schema(&topic))?;
             self.store.change(caller, Command::DeleteSchema(DeleteSchema { topic: topic.id })).await.map(drop)
         })
@@ -133,10 +142,14 @@ impl SchemaAdmin {
     ///
     /// # Errors
     /// `SCHEMA_MISMATCH`, and the errors of `set`.
-    pub fn check(&self, request: v1::CheckSchemaRequest) -> BoxFuture<'_, Result<u32, v1::Error>> {
+    pub fn check<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::CheckSchemaRequest,
+    ) -> BoxFuture<'a, Result<u32, v1::Error>> {
         Box::pin(async move {
             let v1::CheckSchemaRequest { topic, namespace, what, compatibility } = request;
-            let (_, record) = self.find(&namespace, &topic).await?;
+            let (_, record) = self.find(caller, &namespace, &topic).await?;
             let rule = rule(compatibility, record.as_ref())?;
             let mut versions = record.unwrap_or_default().versions;
             let version = versions.last().map_or(0, |newest| newest.version);
@@ -207,9 +220,15 @@ impl SchemaAdmin {
     }
 
     /// Returns a topic and its schema from the latest registry state available.
-    async fn find(&self, namespace: &str, name: &str) -> Result<(TopicRecord, Option<SchemaRecord>), v1::Error> {
+    async fn find(
+        &self,
+        caller: &Caller,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(TopicRecord, Option<SchemaRecord>), v1::Error> {
         self.store.settled()?;
         checks::topic(namespace, name)?;
+        self.store.check_topic(caller, namespace, name)?;
         let registry = self.store.newest().await;
         let topic = registry.topic(namespace, name).ok_or_else(|| unknown_topic(namespace, name))?;
         Ok((topic.clone(), registry.schema_of(TopicId(topic.id)).cloned()))

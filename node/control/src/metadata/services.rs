@@ -7,7 +7,7 @@ use std::sync::Arc;
 use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::access::{Resource, to_register};
+use weft_cluster_registry::access::{Resource, may_see_namespace, to_register};
 use weft_cluster_registry::registry::{Service, configure_command, names};
 use weft_cluster_registry::view::ClusterView;
 pub use weft_cluster_routing::home::Holder;
@@ -189,21 +189,27 @@ impl ServiceAdmin {
         })
     }
 
-    /// Lists a namespace's services, sorted by name. `*` means all namespaces.
+    /// Lists a namespace's services, sorted by name. `*` means all namespaces that the caller may see.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the namespace name is invalid.
-    pub fn list<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Vec<v1::Service>, v1::Error>> {
+    pub fn list<'a>(
+        &'a self,
+        caller: &'a Caller,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<v1::Service>, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
             let all = namespace == names::ALL_NAMESPACES;
             if !all {
                 checks::name("namespace", names::namespace_or_default(namespace))?;
+                self.store.check_namespace(caller, namespace)?;
             }
             let view = self.newest().await;
             let shown = |service: &Service| describe::service(&view, service.record(), Some(service));
+            let is_visible = |service: &&Service| may_see_namespace(&view, caller, &service.record().namespace);
             Ok(match all {
-                true => view.registry.services_all().map(shown).collect(),
+                true => view.registry.services_all().filter(is_visible).map(shown).collect(),
                 false => view.registry.services(namespace).map(shown).collect(),
             })
         })
@@ -215,12 +221,14 @@ impl ServiceAdmin {
     /// `UNKNOWN_SERVICE`.
     pub fn describe<'a>(
         &'a self,
+        caller: &'a Caller,
         namespace: &'a str,
         service: &'a str,
     ) -> BoxFuture<'a, Result<v1::ServiceDescription, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
             checks::service(namespace, service)?;
+            self.store.check_namespace(caller, namespace)?;
             let view = self.newest().await;
             let registry = &view.registry;
             let known = registry.service(namespace, service).or_else(|| registry.service_of_grpc(namespace, service));

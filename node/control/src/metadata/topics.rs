@@ -243,10 +243,16 @@ impl TopicAdmin {
     /// Lists a namespace's topics, sorted by name. `*` lists those of all namespaces, sorted by ID.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the namespace name is invalid.
-    pub fn list<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Result<Vec<v1::Topic>, v1::Error>> {
+    /// `INVALID_ARGUMENT` if the namespace name is invalid. `PERMISSION_DENIED` unless the caller may see the namespace, or for `*`
+    /// all of them: a shorter list would make a backup incomplete.
+    pub fn list<'a>(
+        &'a self,
+        caller: &'a Caller,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<v1::Topic>, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
+            self.store.check_namespace(caller, namespace)?;
             if namespace == names::ALL_NAMESPACES {
                 return Ok(self.store.newest().await.topics_all().map(topic).collect());
             }
@@ -290,7 +296,7 @@ impl TopicAdmin {
             let v1::DescribeTopicRequest { name, namespace } = request;
             checks::topic(&namespace, &name)?;
             let view = self.store.view();
-            access::check_topic_metadata(&view, caller, &namespace, &name)?;
+            self.store.check_topic(caller, &namespace, &name)?;
             let registry = self.store.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
             let record = registry.topic(&namespace, &name).ok_or_else(|| unknown_topic(&namespace, &name))?;
             let stats = self.stats(caller, record).await;
@@ -303,9 +309,10 @@ impl TopicAdmin {
                     .map(|group| described_group(&view, group, record, &stats))
                     .collect(),
                 // These include the names and addresses of other clients.
-                observers: match access::metadata_scope(&view, caller)? {
-                    access::MetadataScope::Everything => observers(&view, &registry, TopicId(record.id), &stats),
-                    _ => Vec::new(),
+                observers: if access::may_see_namespace(&view, caller, &namespace) {
+                    observers(&view, &registry, TopicId(record.id), &stats)
+                } else {
+                    Vec::new()
                 },
             })
         })

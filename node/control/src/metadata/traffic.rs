@@ -35,12 +35,14 @@ impl TrafficAdmin {
         TrafficAdmin { store, stats }
     }
 
-    /// Returns the statistics of all nodes that respond within 2 seconds, and names the others.
+    /// Returns the statistics of all nodes that respond within 2 seconds, and names the others. The namespace `*` stands for those
+    /// that the caller may see.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_SERVICE`, or `NOT_READY` if this node has not caught up with its cluster.
     pub fn report<'a>(
         &'a self,
+        caller: &'a Caller,
         request: &'a v1::GetTrafficRequest,
     ) -> BoxFuture<'a, Result<v1::TrafficReport, v1::Error>> {
         Box::pin(async move {
@@ -51,6 +53,9 @@ impl TrafficAdmin {
                 return Err(error(ErrorCode::InvalidArgument, message));
             }
             let namespace = names::namespace_or_default(&request.namespace);
+            if namespace != names::ALL_NAMESPACES {
+                self.store.check_namespace(caller, namespace)?;
+            }
             let mut query = StatsQuery {
                 namespace: namespace.to_owned(),
                 service: String::new(),
@@ -64,7 +69,11 @@ impl TrafficAdmin {
                 checks::name("namespace", namespace)?;
             }
             let merged = self.stats.gather(query.clone()).await;
-            Ok(call_stats::report(&self.store.view().registry, &query, &request.subset_key, merged))
+            let view = self.store.view();
+            let mut report = call_stats::report(&view.registry, &query, &request.subset_key, merged);
+            report.services.retain(|service| access::may_see_namespace(&view, caller, &service.namespace));
+            report.bypasses.retain(|bypass| access::may_see_namespace(&view, caller, &bypass.namespace));
+            Ok(report)
         })
     }
 
@@ -111,9 +120,11 @@ impl TrafficAdmin {
     }
 
     /// Describes the problems of a service's calls and of each of its instances.
-    pub(super) async fn states(&self, namespace: String, service: String) -> Vec<String> {
+    pub(super) async fn states(&self, caller: &Caller, namespace: String, service: String) -> Vec<String> {
         let request = v1::GetTrafficRequest { namespace, service, ..v1::GetTrafficRequest::default() };
-        let Some(traffic) = self.report(&request).await.unwrap_or_default().services.pop() else { return Vec::new() };
+        let Some(traffic) = self.report(caller, &request).await.unwrap_or_default().services.pop() else {
+            return Vec::new();
+        };
         let instances = traffic.instances.iter().filter_map(|instance| {
             call_stats::instance_state(instance).map(|state| format!("{} is {state}", instance.address))
         });

@@ -104,6 +104,14 @@ impl access_server::Access for AccessService {
         Ok(Response::new(v1::RestoreUsersResponse {}))
     }
 
+    async fn set_access_mode(
+        &self,
+        request: Request<v1::SetAccessModeRequest>,
+    ) -> RpcResult<v1::SetAccessModeResponse> {
+        self.0.set_mode(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::SetAccessModeResponse {}))
+    }
+
     async fn set_quota(&self, request: Request<v1::Quota>) -> RpcResult<v1::Quota> {
         let caller = caller(&request);
         let quota = request.into_inner();

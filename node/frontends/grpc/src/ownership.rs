@@ -33,7 +33,7 @@ impl ownership_server::Ownership for OwnershipService {
         &self,
         request: Request<v1::DescribeSlotsRequest>,
     ) -> Result<Response<v1::DescribeSlotsResponse>, Status> {
-        self.ownership.describe(request.get_ref()).await.map(Response::new).map_err(status)
+        self.ownership.describe(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
     }
 
     type WatchSlotsStream = BoxStream<'static, Result<v1::SlotsUpdate, Status>>;

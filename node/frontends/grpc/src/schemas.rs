@@ -31,14 +31,14 @@ impl schemas_server::Schemas for SchemasService {
     }
 
     async fn list_schemas(&self, request: Request<v1::ListSchemasRequest>) -> RpcResult<v1::ListSchemasResponse> {
-        let schemas = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
+        let schemas = self.0.list(&caller(&request), &request.get_ref().namespace).await.map_err(status)?;
         let page = request.get_ref();
         let (schemas, next_page_token) = paginate(schemas, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListSchemasResponse { schemas, next_page_token }))
     }
 
     async fn describe_schema(&self, request: Request<v1::DescribeSchemaRequest>) -> RpcResult<v1::Schema> {
-        self.0.describe(request.into_inner()).await.map(Response::new).map_err(status)
+        self.0.describe(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn delete_schema(&self, request: Request<v1::DeleteSchemaRequest>) -> RpcResult<v1::DeleteSchemaResponse> {
@@ -47,7 +47,7 @@ impl schemas_server::Schemas for SchemasService {
     }
 
     async fn check_schema(&self, request: Request<v1::CheckSchemaRequest>) -> RpcResult<v1::CheckSchemaResponse> {
-        let version = self.0.check(request.into_inner()).await.map_err(status)?;
+        let version = self.0.check(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::CheckSchemaResponse { version }))
     }
 }

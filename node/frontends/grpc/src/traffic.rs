@@ -33,7 +33,7 @@ impl traffic_server::Traffic for TrafficService {
         &self,
         request: Request<v1::GetTrafficRequest>,
     ) -> Result<Response<v1::TrafficReport>, Status> {
-        self.traffic.report(request.get_ref()).await.map(Response::new).map_err(status)
+        self.traffic.report(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
     }
 
     async fn suggest_roles(

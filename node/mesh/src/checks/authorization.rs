@@ -59,10 +59,10 @@ pub(crate) fn is_reflection(call: &CallSpec<'_>, path: &str) -> bool {
 impl<P: Protocol> CallProxy<P> {
     /// Returns whether roles keep the caller from calling some of the service's methods.
     pub fn is_limited_to_methods(&self, call: &CallSpec<'_>) -> bool {
-        if !self.router.enforces_access {
+        let view = self.router.view.borrow();
+        if !view.enforces_access {
             return false;
         }
-        let view = self.router.view.borrow();
         let service = route::service(&view, call.namespace, call.service);
         service.is_ok_and(|service| !access::may_call_all(&view, &call.caller, call.namespace, &service.record().name))
     }

@@ -84,7 +84,7 @@ impl CallRouter {
         // Handler deliveries are exempt. A denied caller is rejected later, and must not use up the quota of others.
         if !counts
             || caller.credential == Credential::Node
-            || (self.enforces_access && allowed(&view, call, path).is_err())
+            || (view.enforces_access && allowed(&view, call, path).is_err())
         {
             return Ok(());
         }

@@ -89,7 +89,7 @@ impl<P: Protocol> CallProxy<P> {
         let mut fallback = None;
         let result = {
             let mut attempts = pin!(self.proxy_with_retries(request, upload, client, record, &mut fallback));
-            if router.enforces_access {
+            if router.view.borrow().enforces_access {
                 let denied = Box::pin(router.denied(call, path));
                 tokio::select! {
                     biased;
@@ -133,7 +133,7 @@ impl<P: Protocol> CallProxy<P> {
         loop {
             let now = arrival.take().unwrap_or_else(Instant::now);
             let view = router.view.borrow().clone();
-            if router.enforces_access {
+            if view.enforces_access {
                 allowed(&view, call, path)?;
             }
             let rotation = match router.balancer_pools.get(&view, call.namespace, call.service) {

@@ -73,6 +73,7 @@ fn changes_access(entry: &LogEntry) -> bool {
                 | Command::SetRole(_)
                 | Command::DeleteRole(_)
                 | Command::GrantRole(_)
+                | Command::SetAccessMode(_)
         )
     )
 }

@@ -31,7 +31,7 @@ async fn switching_to_keyed_order_applies_to_in_flight_events() {
     let ordered = |order: GroupOrder| Some(GroupSettings { order: Some(order.into()), ..GroupSettings::default() });
     let name = "g".to_owned();
     let settings = ordered(GroupOrder::None);
-    let create = internal::CreateGroup { topic: topic.0, name: name.clone(), start: 1, settings, ack_deadline_ms: 0 };
+    let create = internal::CreateGroup { topic: topic.0, name: name.clone(), start: 1, settings, ..Default::default() };
     node.propose(registry_command::Command::CreateGroup(create)).await;
     // The group already exists, so this only returns its ID.
     let group = node.group(topic).await;

@@ -15,7 +15,7 @@ use weft_api::error;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::delivery::join_dispatch;
-use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource};
 use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{Delivery, Error, ErrorCode, OffsetRange, Permission, SubscribeOpen};
@@ -24,6 +24,7 @@ use super::consumer::PolledConsumer;
 use super::tokens::DeliveryPosition;
 use super::{GroupName, SubscriptionOpener};
 use crate::sessions::PreparedAcks;
+use crate::sessions::subscribe::join;
 
 /// Capacity of a consumer's request queue.
 const REQUESTS_WAITING_MAX: usize = 64;
@@ -109,13 +110,19 @@ impl SharedConsumers {
             let topic = open.topic.clone();
             let on = Resource::Topic(&namespace, &topic);
             sessions.check(caller, Permission::Subscribe, on)?;
-            // A caller that shares a running consumer opens no subscription.
-            let registry = sessions.inner.forward.view().registry.clone();
-            if let Some(record) = registry.topic(&namespace, &topic)
-                && let Some(group) = registry.group(TopicId(record.id), &open.group)
+            // A caller that shares a running consumer opens no subscription, and the group must belong to the caller, not the node.
+            let view = sessions.inner.forward.view();
+            if let Some(record) = view.registry.topic(&namespace, &topic)
+                && let Some(group) = view.registry.group(TopicId(record.id), &open.group)
             {
+                sessions.inner.audit.check_group(&view, caller, GroupRequest::of(record, group, GroupUse::Join))?;
                 sessions.check_group_filter(&open, group).await?;
+            } else {
+                weft_api::checks::filter(&open.filter)?;
+                view.registry.check_not_redirected()?;
+                join(sessions, caller, &open, &sessions.topic(&namespace, &topic).await?).await?;
             }
+            drop(view);
             // The consumer joins under the first caller's name, but with the node's authority, so that it keeps serving the
             // others if that caller loses access.
             let first = Caller { credential: Credential::Node, ..caller.clone() };
@@ -146,6 +153,7 @@ impl SharedConsumers {
         Box::pin(async move {
             let on = Resource::Topic(&group.topic.namespace, &group.topic.name);
             self.inner.opener.sessions.check(caller, Permission::Subscribe, on)?;
+            self.inner.opener.sessions.check_group(caller, &group.topic.namespace, &group.topic.name, &group.name)?;
             let elsewhere = || {
                 let message = format!(
                     "no client of this node consumes from group {:?}; settle an event at the node that delivered it, within the group's \

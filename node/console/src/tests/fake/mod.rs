@@ -455,6 +455,10 @@ impl Backend for FakeBackend {
         if name == HOSTILE { ready(kafka::group()) } else { missing(ErrorCode::UnknownGroup, "such Kafka group") }
     }
 
+    fn may_see_namespace(&self, _: &str) -> bool {
+        true
+    }
+
     fn may_see_kafka_group(&self, _: &str, _: &[String]) -> bool {
         !self.is_restricted.load(Ordering::Relaxed)
     }

@@ -1,6 +1,5 @@
 //! The connector that hyper's client uses for webhooks.
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -12,7 +11,8 @@ use rustls::RootCertStore;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use weft_cluster_registry::registry::Webhook;
-use weft_host::{BoxFuture, Connection, Host};
+use weft_common::address::is_loopback_or_link_local;
+use weft_host::{BoxFuture, Connection, Host, LocalAddresses};
 use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint, OpenConnection};
 
 use crate::handlers::HandlersConfig;
@@ -25,7 +25,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Connector {
     host: Arc<dyn Host>,
     tls_ca: PathBuf,
+    /// `handlers.webhook_local`.
     local: bool,
+    /// The rule for the binding, whatever `local` is.
+    local_addresses: LocalAddresses,
     /// The TLS dialer. Created for the first HTTPS webhook, because it loads the trust store of about 150 certificates.
     secure: Arc<OnceCell<Dialer>>,
 }
@@ -34,20 +37,25 @@ impl Connector {
     pub(super) fn new(host: Arc<dyn Host>, config: &HandlersConfig) -> Connector {
         let tls_ca = config.webhook_tls_ca.clone();
         let local = config.webhook_local;
-        Connector { host, tls_ca, local, secure: Arc::default() }
+        Connector { host, tls_ca, local, local_addresses: LocalAddresses::Allowed, secure: Arc::default() }
+    }
+
+    /// Returns a connector for the webhooks of remote tenants.
+    pub(super) fn without_local_addresses(&self) -> Connector {
+        Connector { local_addresses: LocalAddresses::Denied, ..self.clone() }
     }
 
     async fn open(&self, url: &str) -> Result<TokioIo<OpenConnection>, String> {
         let Webhook { tls, address } = Webhook::read(url)?;
-        let Connection { io, remote } = self.host.connect_to(&address).await?;
+        let Connection { io, remote } = self.host.connect_restricted(&address, self.local_addresses).await?;
         // Check the connected address instead of the name, because a name can resolve differently each time.
-        if !self.local && is_local(remote) {
+        if !self.local && is_loopback_or_link_local(remote.ip()) {
             return Err(format!("{remote} is a loopback or link-local address, but handlers.webhook_local is false"));
         }
         if !tls {
             return Ok(TokioIo::new(OpenConnection::new(io, ())));
         }
-        let endpoint = InstanceEndpoint { address, tls, tls_ca_pem: String::new(), tls_name: String::new() };
+        let endpoint = InstanceEndpoint { address, tls, ..InstanceEndpoint::default() };
         let io = self.dialer().await?.secure(io, &endpoint, AppProtocol::Http1).await?;
         Ok(TokioIo::new(OpenConnection::new(io, ())))
     }
@@ -75,13 +83,6 @@ pub fn roots(host: &dyn Host, tls_ca: &Path) -> Result<RootCertStore, String> {
     roots.map_err(|error| format!("handlers.webhook_tls_ca: {error}"))
 }
 
-fn is_local(remote: SocketAddr) -> bool {
-    match remote.ip().to_canonical() {
-        IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.is_unspecified(),
-        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified(),
-    }
-}
-
 impl tower::Service<Uri> for Connector {
     type Response = TokioIo<OpenConnection>;
     type Error = String;
@@ -97,26 +98,5 @@ impl tower::Service<Uri> for Connector {
             let opened = timeout(CONNECT_TIMEOUT, connector.open(&uri.to_string())).await;
             opened.map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn recognizes_loopback_and_link_local_addresses() {
-        for (address, local) in [
-            ("127.0.0.2:80", true),
-            ("169.254.169.254:80", true),
-            ("[::1]:80", true),
-            ("[fe80::1]:80", true),
-            ("[::ffff:127.0.0.1]:80", true),
-            ("0.0.0.0:80", true),
-            ("10.0.0.7:80", false),
-            ("[fd00::7]:80", false),
-        ] {
-            assert_eq!(is_local(address.parse().expect("an address")), local, "{address}");
-        }
     }
 }

@@ -48,6 +48,8 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 #[derive(Clone)]
 pub struct WebhookClient {
     client: Client<Connector, Full<Bytes>>,
+    /// For webhooks that must not be at a local address. It shares no connection with `client`.
+    restricted_client: Client<Connector, Full<Bytes>>,
     host: Arc<dyn Host>,
     origin: Arc<str>,
     registry: RegistryHandle,
@@ -56,14 +58,22 @@ pub struct WebhookClient {
 impl WebhookClient {
     /// Creates a client. It reads signing keys from `registry`.
     pub fn new(host: Arc<dyn Host>, registry: RegistryHandle, config: &HandlersConfig, tasks: &Tasks) -> WebhookClient {
-        let client = Client::builder(TaskSpawner(tasks.clone(), "connection to a webhook"))
+        let mut builder = Client::builder(TaskSpawner(tasks.clone(), "connection to a webhook"));
+        builder
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(DEFAULT_IDLE_TIMEOUT)
             .http1_max_headers(RESPONSE_HEADERS_MAX)
-            .pool_max_idle_per_host(config.calls_max as usize)
-            .build(Connector::new(host.clone(), config));
-        WebhookClient { client, host, origin: config.webhook_origin.as_str().into(), registry }
+            .pool_max_idle_per_host(config.calls_max as usize);
+        let connector = Connector::new(host.clone(), config);
+        let restricted_client = builder.build(connector.without_local_addresses());
+        WebhookClient {
+            client: builder.build(connector),
+            restricted_client,
+            host,
+            origin: config.webhook_origin.as_str().into(),
+            registry,
+        }
     }
 
     /// Runs the validation handshake, which ensures that events are sent only to a webhook that wants them.
@@ -75,7 +85,7 @@ impl WebhookClient {
     async fn validate(&self, url: &str) -> Result<(), String> {
         let Webhook { address, .. } = Webhook::read(url)?;
         let request = request::validation(url, &self.origin).map_err(|error| error.to_string())?;
-        let answer = self.exchange(&address, request, Instant::now() + VALIDATION_TIMEOUT).await;
+        let answer = self.exchange(url, &address, request, Instant::now() + VALIDATION_TIMEOUT).await;
         let answer = answer.map_err(|error| error.reason)?;
         if response::allows_origin(&answer, &self.origin) {
             return Ok(());
@@ -123,7 +133,8 @@ impl WebhookClient {
         let webhook = Webhook::read(&invocation.handler.service);
         let Webhook { address, .. } = webhook.map_err(|wrong| InvokeError { sent: true, reason: wrong.to_string() })?;
         let post = self.post(&invocation, trace, signing_keys)?;
-        let response = self.exchange(&address, post.map(Full::new), invocation.deadline).await?;
+        let response =
+            self.exchange(&invocation.handler.service, &address, post.map(Full::new), invocation.deadline).await?;
         self.read_response(&address, invocation, response).await
     }
 
@@ -179,11 +190,15 @@ impl WebhookClient {
 
     async fn exchange(
         &self,
+        url: &str,
         address: &str,
         request: Request<Full<Bytes>>,
         deadline: Instant,
     ) -> Result<Response<Incoming>, InvokeError> {
-        match timeout_at(deadline, self.client.request(request)).await {
+        // A URL may lead to a local address if one of its bindings was made by a caller who may choose one.
+        let may_be_local = self.registry.state().groups_handled_by(url).any(|group| !group.denies_local_webhook);
+        let client = if may_be_local { &self.client } else { &self.restricted_client };
+        match timeout_at(deadline, client.request(request)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(failure)) => {
                 let why = failure.source().map_or_else(|| failure.to_string(), ToString::to_string);

@@ -65,7 +65,23 @@ impl World {
         let host = node.host.clone();
         let registry = node.registry.clone();
         let webhooks = WebhookClient::new(host, registry, &HandlersConfig::default(), &node.tasks);
-        World { node, webhooks, topic, address, received, pauses: Arc::default() }
+        let world = World { node, webhooks, topic, address, received, pauses: Arc::default() };
+        world.bind(false).await;
+        world
+    }
+
+    /// Binds the group to the server.
+    async fn bind(&self, denies_local_webhook: bool) {
+        let handler = Some(self.handler(false));
+        let bind = BindHandler {
+            topic: self.topic.0,
+            group: "g".into(),
+            handler,
+            denies_local_webhook,
+            ..BindHandler::default()
+        };
+        self.node.propose(Command::BindHandler(bind)).await;
+        self.node.registry.read(Duration::from_secs(30)).await.expect("the node runs");
     }
 
     fn handler(&self, structured: bool) -> HandlerRecord {
@@ -145,8 +161,8 @@ async fn a_webhook_that_is_gone_is_paused_and_keeps_its_binding_and_secrets() {
         topic: world.topic.0,
         group: "g".into(),
         handler: Some(handler.clone()),
-        instead_of: None,
         signing_keys: signing_keys.clone(),
+        ..BindHandler::default()
     };
     world.node.propose(Command::BindHandler(bind)).await;
 
@@ -189,6 +205,18 @@ async fn validation_requires_allowed_origin() {
     assert!(world.webhooks.validate(&url).await.is_err());
     let result = world.push(HandlerRecord { service: url, ..world.handler(false) }).await;
     assert!(result.is_err_and(|error| !error.sent));
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn the_webhook_of_a_remote_tenant_gets_no_local_connection_even_from_the_pool() {
+    let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
+    world.push(world.handler(false)).await.expect("an administrator has bound it");
+    world.bind(true).await;
+    let refused = world.push(world.handler(false)).await.expect_err("it is local");
+    assert!(!refused.sent && refused.reason.contains("loopback"), "{}", refused.reason);
+    assert!(world.webhooks.validate(&world.handler(false).service).await.is_err_and(|it| it.contains("loopback")));
+    assert_eq!(world.received.lock().len(), 1);
     world.node.stop().await;
 }
 
@@ -240,10 +268,12 @@ async fn only_the_current_handler_of_a_group_gets_its_signatures() {
     let keys = SigningKeys { keys: vec![vec![1; 24].into(), vec![2; 24].into()] };
     let handler = Some(world.handler(true));
     let signing_keys = Some(keys.clone());
-    let bind = BindHandler { topic: world.topic.0, group: "g".into(), handler, instead_of: None, signing_keys };
+    let bind = BindHandler { topic: world.topic.0, group: "g".into(), handler, signing_keys, ..BindHandler::default() };
     world.node.propose(Command::BindHandler(bind)).await;
     let mut view = world.node.registry.view();
-    view.wait_for(|view| view.registry.handled_groups().next().is_some()).await.expect("the node runs");
+    view.wait_for(|view| view.registry.handled_groups().any(|(_, handler)| handler.structured))
+        .await
+        .expect("the node runs");
 
     let replaced = world.invocation(world.handler(false), Event::default());
     assert!(world.webhooks.signing_keys(&replaced).is_err_and(|error| !error.sent));

@@ -27,7 +27,7 @@ const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A group in a list.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ListedKafkaGroup {
-    /// Has only the topics that the caller may subscribe to.
+    /// Has only the topics that the caller may read.
     pub summary: v1::KafkaGroupSummary,
     /// Whether the group's members use `group.protocol=consumer`, or its last ones did.
     pub uses_consumer_protocol: bool,
@@ -35,7 +35,7 @@ pub struct ListedKafkaGroup {
 
 impl KafkaGroupAdmin {
     /// Lists a namespace's groups by name, or those of all namespaces with `*`. Omits groups that have offsets only for topics that
-    /// the caller may not subscribe to.
+    /// the caller may not read.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`. Fails if any coordinator does not respond.
@@ -78,7 +78,7 @@ impl KafkaGroupAdmin {
                 if !self.may_list(caller, &listing.namespace, &topics) {
                     continue;
                 }
-                topics.retain(|topic| self.may_subscribe(caller, &listing.namespace, topic));
+                topics.retain(|topic| self.may_read(caller, &listing.namespace, topic));
                 let summary = v1::KafkaGroupSummary {
                     topics,
                     name: listing.group,

@@ -1,4 +1,5 @@
-//! Access rules for Kafka groups. Roles name topics and not groups, so a group is protected by the topics that it uses.
+//! Access rules for Kafka groups. A group is protected by the topics that it uses, and belongs to the principals that have
+//! committed its offsets (`access::check_group`).
 //!
 //! | Request | Requires permission to subscribe to |
 //! |---|---|
@@ -9,9 +10,10 @@
 //! | delete the group | every such topic |
 //!
 //! One topic is enough because each offset and each fetch is authorized by its own topic. A principal that has committed offsets
-//! needs none, so an application keeps its group when its role moves to other topics.
+//! needs none, so an application keeps its group when its role moves to other topics. To describe a group or read its offsets, the
+//! permission to read is enough.
 //!
-//! A member ID is random, and only a caller that may describe the group can learn it. It therefore proves that the check of the
+//! A member ID is random, and only a caller that may join the group can learn it. It therefore proves that the check of the
 //! group has passed, which saves a read of the group for each commit and heartbeat.
 
 use std::collections::BTreeSet;
@@ -19,7 +21,7 @@ use std::sync::Arc;
 
 use weft_cluster_base::caller::{ANONYMOUS, Caller};
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::access::{self, GroupRequest, GroupUse, Resource};
 use weft_cluster_registry::registry::State;
 use weft_kafka_wire::consumer::{self, Subscription};
 use weft_proto::internal::v1::{KafkaDescribe, KafkaGroupDescription};
@@ -35,6 +37,15 @@ impl KafkaGroupAdmin {
     pub fn check_namespace(&self, caller: &Caller, group: KafkaGroupId<'_>) -> Result<(), v1::Error> {
         self.store.settled()?;
         self.store.check(caller, Permission::Subscribe, Resource::AnyTopic(group.namespace))
+    }
+
+    /// Checks that a caller may read about Kafka groups in a namespace. Denials are audited.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
+    pub fn check_readable(&self, caller: &Caller, group: KafkaGroupId<'_>) -> Result<(), v1::Error> {
+        self.store.settled()?;
+        self.store.check(caller, Permission::Read, Resource::AnyTopic(group.namespace))
     }
 
     /// Checks that a caller may subscribe to all of `topics`. A denial is audited as `action` on the group.
@@ -89,33 +100,49 @@ impl KafkaGroupAdmin {
         self.check_topics(caller, action, group, topics)
     }
 
-    /// Reads a group's members, and its offsets for the topics that the caller may subscribe to.
+    /// Reads a group's members, and its offsets for the topics that the caller may read. Omits the members' IDs unless the
+    /// caller may join.
     pub(super) async fn read_authorized(
         &self,
         caller: &Caller,
         action: &str,
         group: KafkaGroupId<'_>,
     ) -> Result<Option<KafkaGroupDescription>, v1::Error> {
-        self.check_namespace(caller, group)?;
+        self.check_readable(caller, group)?;
         let Some(mut description) = self.read(group, KafkaDescribe { members: true, offsets: true }).await? else {
             return Ok(None);
         };
-        if self.is_enforced() {
-            let (registry, topics) = self.used_topics(&description).await?;
-            if !description.principals.iter().any(|principal| **principal == *caller.principal) {
-                self.check_any_topic(caller, action, group, &topics)?;
-            }
-            let permitted = topics.iter().filter(|name| self.may_subscribe(caller, group.namespace, name));
-            let ids: BTreeSet<u32> =
-                permitted.filter_map(|name| Some(registry.topic(group.namespace, name)?.id)).collect();
-            description.offsets.retain(|offset| ids.contains(&offset.topic));
-            // A token that expired during the read must not yield a group without offsets.
-            self.check_namespace(caller, group)?;
+        if !self.is_enforced() {
+            return Ok(Some(description));
         }
+
+        let (registry, topics) = self.used_topics(&description).await?;
+        let namespace = group.namespace;
+        let readable: Vec<&String> = topics.iter().filter(|name| self.may_read(caller, namespace, name)).collect();
+        let is_subscriber = topics.iter().any(|name| self.may_subscribe(caller, namespace, name));
+        let is_owner = has_committed(&description, caller);
+        match readable.first() {
+            _ if is_owner => {}
+            Some(name) if !is_subscriber => {
+                self.store.record_use(caller, Permission::Read, Resource::Topic(namespace, name))
+            }
+            _ => self.check_any_topic(caller, action, group, &topics)?,
+        }
+
+        let ids: BTreeSet<u32> = readable.iter().filter_map(|name| Some(registry.topic(namespace, name)?.id)).collect();
+        description.offsets.retain(|offset| ids.contains(&offset.topic));
+        let view = self.store.view();
+        let request = self.group_request(caller, group, &description.principals, &topics, GroupUse::Join);
+        let uses_topics = is_subscriber || topics.is_empty();
+        if !(is_owner || uses_topics && access::check_group(&view, caller, request).is_ok()) {
+            description.members.iter_mut().for_each(|member| member.member_id.clear());
+        }
+        // A token that expired during the read must not yield a group without offsets.
+        self.check_readable(caller, group)?;
         Ok(Some(description))
     }
 
-    /// Checks that a caller may subscribe to every topic of a group.
+    /// Checks that a caller may manage a group, and subscribe to each of its topics.
     pub(super) async fn check_deletion(&self, caller: &Caller, group: KafkaGroupId<'_>) -> Result<(), v1::Error> {
         self.check_namespace(caller, group)?;
         if self.is_enforced()
@@ -123,8 +150,43 @@ impl KafkaGroupAdmin {
         {
             let (_, topics) = self.used_topics(&description).await?;
             self.check_topics(caller, "delete Kafka group", group, &topics)?;
+            // A group has no owner until its first commit, and nothing to lose.
+            let usage = if description.offsets.is_empty() { GroupUse::Join } else { GroupUse::Manage };
+            self.check_ownership(caller, group, &description.principals, &topics, usage)?;
         }
         Ok(())
+    }
+
+    /// Checks that a group with these owners and topics is the caller's to use. Denials are audited.
+    pub(super) fn check_ownership(
+        &self,
+        caller: &Caller,
+        group: KafkaGroupId<'_>,
+        owners: &[String],
+        topics: &BTreeSet<String>,
+        usage: GroupUse,
+    ) -> Result<(), v1::Error> {
+        let request = self.group_request(caller, group, owners, topics, usage);
+        self.store.audit.check_group(&self.store.view(), caller, request)
+    }
+
+    /// Describes a use of a group on one of the topics that the caller may subscribe to, preferring one on which it is permitted.
+    fn group_request<'a>(
+        &self,
+        caller: &Caller,
+        group: KafkaGroupId<'a>,
+        owners: &'a [String],
+        topics: &'a BTreeSet<String>,
+        usage: GroupUse,
+    ) -> GroupRequest<'a> {
+        let view = self.store.view();
+        let request = GroupRequest { topic: Resource::AnyTopic(group.namespace), name: group.name, owners, usage };
+        topics
+            .iter()
+            .filter(|topic| self.may_subscribe(caller, group.namespace, topic))
+            .map(|topic| GroupRequest { topic: Resource::Topic(group.namespace, topic), ..request })
+            .min_by_key(|request| access::check_group(&view, caller, *request).is_err())
+            .unwrap_or(request)
     }
 
     /// Returns the topics that a group's members or offsets refer to, and a registry that knows them.
@@ -135,9 +197,15 @@ impl KafkaGroupAdmin {
         Ok((registry, topics))
     }
 
-    /// Returns the principal for a group to remember with a commit, or an empty string.
-    pub(crate) fn committing_principal(&self, caller: &Caller) -> String {
-        if self.is_enforced() && *caller.principal != *ANONYMOUS { caller.principal.to_string() } else { String::new() }
+    /// Returns the principal for a group to remember with a commit, or an empty string. An administrator of all the namespace's
+    /// topics sets offsets for others, and must not take their group.
+    pub(crate) fn committing_principal(&self, caller: &Caller, group: KafkaGroupId<'_>) -> String {
+        let all_topics = Resource::Topic(group.namespace, "*");
+        if *caller.principal == *ANONYMOUS || access::permits(&self.store.view(), caller, Permission::Admin, all_topics)
+        {
+            return String::new();
+        }
+        caller.principal.to_string()
     }
 
     /// Authorizes a request that can disturb the whole group. Without access control, this does not read the group.
@@ -147,11 +215,17 @@ impl KafkaGroupAdmin {
         action: &str,
         group: KafkaGroupId<'_>,
     ) -> Result<(), v1::Error> {
-        if self.is_enforced() {
-            self.read_authorized(caller, action, group).await.map(drop)
-        } else {
-            self.store.settled()
+        if !self.is_enforced() {
+            return self.store.settled();
         }
+        self.check_namespace(caller, group)?;
+        let description = self.read(group, KafkaDescribe { members: true, offsets: true }).await?.unwrap_or_default();
+        if has_committed(&description, caller) {
+            return Ok(());
+        }
+        let (_, topics) = self.used_topics(&description).await?;
+        self.check_any_topic(caller, action, group, &topics)?;
+        self.check_ownership(caller, group, &description.principals, &topics, GroupUse::Join)
     }
 
     /// Authorizes a request by its member ID, which the coordinator verifies. Without one, checks the whole group.
@@ -171,8 +245,12 @@ impl KafkaGroupAdmin {
 
     /// Returns whether a list shows the caller a group that has offsets for `topics`.
     pub fn may_list(&self, caller: &Caller, namespace: &str, topics: &[String]) -> bool {
-        access::permits(&self.store.view(), caller, Permission::Subscribe, Resource::AnyTopic(namespace))
-            && (topics.is_empty() || topics.iter().any(|topic| self.may_subscribe(caller, namespace, topic)))
+        access::permits(&self.store.view(), caller, Permission::Read, Resource::AnyTopic(namespace))
+            && (topics.is_empty() || topics.iter().any(|topic| self.may_read(caller, namespace, topic)))
+    }
+
+    pub(super) fn may_read(&self, caller: &Caller, namespace: &str, topic: &str) -> bool {
+        access::permits(&self.store.view(), caller, Permission::Read, Resource::Topic(namespace, topic))
     }
 
     pub(super) fn may_subscribe(&self, caller: &Caller, namespace: &str, topic: &str) -> bool {
@@ -182,6 +260,10 @@ impl KafkaGroupAdmin {
     pub(super) fn is_enforced(&self) -> bool {
         self.store.view().enforces_access
     }
+}
+
+fn has_committed(group: &KafkaGroupDescription, caller: &Caller) -> bool {
+    group.principals.iter().any(|principal| **principal == *caller.principal)
 }
 
 /// Returns the topics that a member's metadata subscribes to. Other kinds of member, such as Kafka Connect workers, have none.

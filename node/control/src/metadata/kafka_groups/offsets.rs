@@ -7,7 +7,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_base::kafka_offsets::{KafkaNumbering, has_leader_epoch};
 use weft_cluster_kafka::group::OFFSET_METADATA_BYTES_MAX;
-use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::access::{self, GroupUse, Resource};
 use weft_cluster_registry::registry::names;
 use weft_host::BoxFuture;
 use weft_kafka_wire::consumer;
@@ -17,7 +17,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{self, ErrorCode, Permission};
 
-use super::authorization::{knows_topics, subscribed_topics};
+use super::authorization::{knows_topics, subscribed_topics, topic_names};
 use super::{COORDINATOR_TIMEOUT, KafkaGroupAdmin, KafkaGroupId};
 
 /// Offsets by topic name and partition. A topic on which the caller has no permission has the denial instead.
@@ -119,12 +119,13 @@ impl KafkaGroupAdmin {
             // An outsider's offset would add its topic to the group, and so admit the outsider.
             let member_id = if member.generation < 0 { "" } else { &member.member_id };
             self.check_member(caller, "commit offsets of Kafka group", group, member_id).await?;
-            let commit = KafkaCommit { member: Some(member), offsets, principal: self.committing_principal(caller) };
+            let commit =
+                KafkaCommit { member: Some(member), offsets, principal: self.committing_principal(caller, group) };
             Ok(self.send(group, Request::Commit(commit), COORDINATOR_TIMEOUT).await?.error())
         })
     }
 
-    /// Returns the committed offsets of each of `topics`, or with `None`, of all topics that the caller may subscribe to. They are
+    /// Returns the committed offsets of each of `topics`, or with `None`, of all topics that the caller may read. They are
     /// numbered for Kafka clients.
     ///
     /// # Errors
@@ -136,7 +137,7 @@ impl KafkaGroupAdmin {
         topics: Option<&'a [&'a str]>,
     ) -> BoxFuture<'a, Result<CommittedOffsets, v1::Error>> {
         Box::pin(async move {
-            self.check_namespace(caller, group)?;
+            self.check_readable(caller, group)?;
             let description = self.read(group, KafkaDescribe { members: false, offsets: true }).await?;
             let offsets = description.map(|description| description.offsets).unwrap_or_default();
             // A topic that is newer than this node's registry replica must not be mistaken for a deleted one.
@@ -158,22 +159,22 @@ impl KafkaGroupAdmin {
             let Some(topics) = topics else {
                 let view = self.store.view();
                 by_topic.retain(|name, _| {
-                    access::permits(&view, caller, Permission::Subscribe, Resource::Topic(group.namespace, name))
+                    access::permits(&view, caller, Permission::Read, Resource::Topic(group.namespace, name))
                 });
                 for name in by_topic.keys() {
-                    self.store.record_use(caller, Permission::Subscribe, Resource::Topic(group.namespace, name));
+                    self.store.record_use(caller, Permission::Read, Resource::Topic(group.namespace, name));
                 }
                 // A token that expired during the read must not yield an empty result.
-                self.check_namespace(caller, group)?;
+                self.check_readable(caller, group)?;
                 return Ok(by_topic.into_iter().map(|(name, offsets)| (name.to_owned(), Ok(offsets))).collect());
             };
             let topics: BTreeSet<&str> = topics.iter().copied().collect();
             let read = |name: &str| {
-                self.store.record_use(caller, Permission::Subscribe, Resource::Topic(group.namespace, name));
+                self.store.record_use(caller, Permission::Read, Resource::Topic(group.namespace, name));
                 // A consumer starts none of its partitions until it has the offsets of all, and a pattern matches every visible topic.
                 let permitted = match access::may_see_topic(&self.store.view(), caller, group.namespace, name) {
                     true => Ok(()),
-                    false => self.store.check(caller, Permission::Subscribe, Resource::Topic(group.namespace, name)),
+                    false => self.store.check(caller, Permission::Read, Resource::Topic(group.namespace, name)),
                 };
                 (name.to_owned(), permitted.map(|()| by_topic.remove(name).unwrap_or_default()))
             };
@@ -185,7 +186,7 @@ impl KafkaGroupAdmin {
     /// these topics, or the reason why nothing was deleted.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` for the namespace.
+    /// `PERMISSION_DENIED` for the namespace or the group.
     pub fn delete_offsets<'a>(
         &'a self,
         caller: &'a Caller,
@@ -202,6 +203,8 @@ impl KafkaGroupAdmin {
             }
             let registry =
                 self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
+            let topics = topic_names(&registry, offsets.iter().map(|it| it.topic));
+            self.check_ownership(caller, group, &description.principals, &topics, GroupUse::Manage)?;
             let subscribed = subscribed_topics(&registry, &description);
             let subscribed: BTreeSet<u32> =
                 subscribed.iter().filter_map(|name| Some(registry.topic(group.namespace, name)?.id)).collect();

@@ -213,6 +213,37 @@ async fn another_team_cannot_disturb_a_group() {
 }
 
 #[tokio::test]
+async fn a_group_belongs_to_the_principals_that_have_committed() {
+    const DENIED: ErrorCode = ErrorCode::PermissionDenied;
+    let fixture = Fixture::start().await;
+    let owner = fixture.grant("owner".into(), Permission::Subscribe, "default", &["orders"]).await;
+    let analyst = fixture.grant("analyst".into(), Permission::Subscribe, "default", &["orders"]).await;
+    let reader = fixture.grant("reader".into(), Permission::Read, "default", &["orders"]).await;
+    fixture.grant("operator.read".into(), Permission::Subscribe, "default", &[]).await;
+    let operator = fixture.grant("operator.admin".into(), Permission::Admin, "default", &[]).await;
+    for caller in [&operator, &owner, &operator] {
+        assert_eq!(fixture.set(caller, &[("orders", 0, 0)]).await, Ok(()));
+    }
+
+    assert_eq!(fixture.join(&owner, "orders").await, Ok(KafkaGroupError::None));
+    for outsider in [&analyst, &reader] {
+        assert_eq!(fixture.join(outsider, "orders").await, Err(DENIED));
+        assert_eq!(fixture.evict(outsider).await, Err(DENIED));
+        assert_eq!(fixture.set(outsider, &[("orders", 0, 1)]).await, Err(DENIED));
+        assert_eq!(fixture.delete(outsider).await, Err(DENIED));
+        let seen = fixture.groups.describe(outsider, BILLING).await.expect("it may read the topic");
+        assert_eq!((seen.offsets.len(), &*seen.members[0].member_id), (1, ""));
+    }
+    assert_ne!(fixture.groups.describe(&owner, BILLING).await.expect("its own group").members[0].member_id, "");
+    let offsets = vec![weft_proto::internal::v1::KafkaOffset { topic: 1, ..Default::default() }];
+    assert_eq!(
+        fixture.groups.delete_offsets(&analyst, BILLING, offsets).await.map_err(|it| it.code()).err(),
+        Some(DENIED)
+    );
+    fixture.node.stop().await;
+}
+
+#[tokio::test]
 async fn an_application_keeps_its_group_when_its_role_loses_topics() {
     let fixture = Fixture::start().await;
     let role = async |topics: &[&str]| fixture.grant("app".into(), Permission::Subscribe, "default", topics).await;

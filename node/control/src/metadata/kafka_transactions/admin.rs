@@ -143,7 +143,7 @@ impl KafkaTransactionAdmin {
 
     fn may_use(&self, caller: &Caller, namespace: &str) -> bool {
         let view = self.store.view();
-        let permissions = [Permission::Publish, Permission::Subscribe, Permission::Admin];
+        let permissions = [Permission::Publish, Permission::Read, Permission::Admin];
         permissions.into_iter().any(|wants| access::permits(&view, caller, wants, Resource::AnyTopic(namespace)))
     }
 

@@ -171,7 +171,7 @@ impl KafkaTransactionAdmin {
             self.groups.check_member(session.caller, "commit offsets of Kafka group", group_id, member_id).await?;
             let stage = StageOffsets { group: group.to_owned(), member: Some(member), offsets, stamp: None };
             let command = session.command(Command::Stage(stage));
-            let principal = self.groups.committing_principal(session.caller);
+            let principal = self.groups.committing_principal(session.caller, group_id);
             self.client.stage_offsets(TransactionCommand { principal, ..command }).await
         })
     }

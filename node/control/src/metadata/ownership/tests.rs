@@ -46,15 +46,15 @@ fn release(registry: &FakeRegistry, SlotEpoch { slot, epoch }: SlotEpoch) -> Slo
 async fn describes_all_slots_or_that_of_a_key() {
     let (registry, admin) = registry_with_instance();
     let mut request = v1::DescribeSlotsRequest { service: SERVICE.into(), ..Default::default() };
-    let rejection = admin.describe(&request).await.expect_err("the service is not owned");
+    let rejection = admin.describe(&Caller::anonymous(), &request).await.expect_err("the service is not owned");
     assert!(rejection.message.contains("--balance owned"), "{}", rejection.message);
 
     let SlotEpoch { slot, epoch } = assign(&registry, slot_of(key_hash(b"7"), 256));
-    let summary = ownership::summarize(&admin.describe(&request).await.expect("it is owned"));
+    let summary = ownership::summarize(&admin.describe(&Caller::anonymous(), &request).await.expect("it is owned"));
     assert_eq!(summary.to_string(), "slots: 1 active, 0 moving, 255 unassigned");
     request.key = Some("7".into());
     let owner = v1::SlotOwner { slot, state: SlotState::Active.into(), instance: 1, address: "cart:80".into(), epoch };
-    assert_eq!(admin.describe(&request).await.expect("it is owned").slots, [owner]);
+    assert_eq!(admin.describe(&Caller::anonymous(), &request).await.expect("it is owned").slots, [owner]);
 }
 
 #[tokio::test]

@@ -35,7 +35,7 @@ impl ScheduleAdmin {
         request: v1::ListDelayedEventsRequest,
     ) -> BoxFuture<'a, Result<v1::ListDelayedEventsResponse, v1::Error>> {
         Box::pin(async move {
-            self.store.check(caller, Permission::Subscribe, Resource::Topic(&request.namespace, &request.topic))?;
+            self.store.check(caller, Permission::Read, Resource::Topic(&request.namespace, &request.topic))?;
             let (topic, _, partitions) = self.topic(&request.namespace, &request.topic).await?;
             let (mut partition, mut from_ticket) = parse_page_token(&request.page_token)?;
             let events_max = match request.page_size {

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use weft_api::records::group;
 use weft_api::{checks, error};
-use weft_cluster_base::caller::Caller;
+use weft_cluster_base::Feature;
+use weft_cluster_base::caller::{ANONYMOUS, Caller};
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::flow;
-use weft_cluster_registry::access::Resource;
-use weft_cluster_registry::access::check_topic_metadata;
+use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource, new_group_owner, permits};
 use weft_cluster_registry::group_config::Config;
-use weft_cluster_registry::registry::{State, names};
+use weft_cluster_registry::registry::{State, check_principal, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
@@ -29,7 +29,11 @@ impl TopicAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
-    pub fn groups(&self, request: v1::ListGroupsRequest) -> BoxFuture<'_, Result<Vec<v1::Group>, v1::Error>> {
+    pub fn groups<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::ListGroupsRequest,
+    ) -> BoxFuture<'a, Result<Vec<v1::Group>, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
             let v1::ListGroupsRequest { namespace, topic, .. } = request;
@@ -37,6 +41,7 @@ impl TopicAdmin {
             if !topic.is_empty() {
                 checks::topic(&namespace, &topic)?;
             }
+            self.store.check_namespace(caller, &namespace)?;
             let registry = self.store.newest().await;
             let topics: Vec<&TopicRecord> = if topic.is_empty() {
                 registry.topics(&namespace).collect()
@@ -62,7 +67,7 @@ impl TopicAdmin {
         Box::pin(async move {
             self.store.settled()?;
             let v1::DescribeGroupRequest { topic, namespace, group } = request;
-            check_topic_metadata(&self.store.view(), caller, &namespace, &topic)?;
+            self.store.check_topic(caller, &namespace, &topic)?;
             check(&namespace, &topic, &group)?;
             let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
             let (record, group) = find(&registry, &namespace, &topic, &group)?;
@@ -84,6 +89,7 @@ impl TopicAdmin {
             self.store.settled()?;
             let v1::DescribeFlowRequest { topic, namespace, group, response_ms } = request;
             checks::topic(&namespace, &topic)?;
+            self.store.check_topic(caller, &namespace, &topic)?;
             let one = (!group.is_empty()).then_some(group);
             one.iter().try_for_each(|group| checks::name("group", group))?;
             let is_there = |registry: &State| match &one {
@@ -129,7 +135,8 @@ impl TopicAdmin {
             let v1::DeleteGroupRequest { topic, namespace, group } = request;
             check(&namespace, &topic, &group)?;
             let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
-            let (record, _) = find(&registry, &namespace, &topic, &group)?;
+            let (record, stored) = find(&registry, &namespace, &topic, &group)?;
+            self.store.check_group(caller, GroupRequest::of(record, stored, GroupUse::Manage))?;
             let delete = DeleteGroup { topic: record.id, name: group };
             self.store.change(caller, Command::DeleteGroup(delete)).await.map(drop)
         })
@@ -146,10 +153,13 @@ impl TopicAdmin {
     ) -> BoxFuture<'a, Result<v1::Group, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let v1::CreateGroupRequest { topic, namespace, group: name, start, settings } = request;
+            let v1::CreateGroupRequest { topic, namespace, group: name, start, settings, owner } = request;
             check(&namespace, &topic, &name)?;
             let start = checks::group_start(start)? as u32;
             checks::check_accept(settings.as_ref())?;
+            let on = Resource::Topic(&namespace, &topic);
+            self.store.check_group(caller, GroupRequest::to_create(on, &name))?;
+            let owner = group_owner(&self.store.view(), caller, on, owner)?;
             let registry = self.store.read().await?;
             let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
             if registry.group(TopicId(record.id), &name).is_some() {
@@ -159,7 +169,7 @@ impl TopicAdmin {
                 );
                 return Err(error(ErrorCode::FailedPrecondition, message));
             }
-            let command = CreateGroup { topic: record.id, name, start, settings, ack_deadline_ms: 0 };
+            let command = CreateGroup { topic: record.id, name, start, settings, ack_deadline_ms: 0, owner };
             match self.store.change(caller, Command::CreateGroup(command)).await? {
                 Outcome::Group(made) => Ok(group(&made, record)),
                 _ => Err(unexpected()),
@@ -185,6 +195,12 @@ impl TopicAdmin {
             let is_usable = |registry: &State| !widen_only && find(registry, &namespace, &topic, &name).is_ok();
             let registry = self.store.with(is_usable).await?;
             let (record, stored) = find(&registry, &namespace, &topic, &name)?;
+            let usage = if widen_only && settings.as_ref().is_some_and(is_declaration) {
+                GroupUse::Join
+            } else {
+                GroupUse::Manage
+            };
+            self.store.check_group(caller, GroupRequest::of(record, stored, usage))?;
             if widen_only && let Some(changes) = &mut settings {
                 widen(changes, &stored.settings.clone().unwrap_or_default())?;
             }
@@ -211,7 +227,7 @@ impl TopicAdmin {
             check(namespace, topic, group)?;
             let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
             let (topic, group) = find(&registry, namespace, topic, group)?;
-            self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
+            self.store.check_group(caller, GroupRequest::of(topic, group, GroupUse::Manage))?;
             if request.settlement() == v1::Settlement::RetryParked {
                 return self.retry_parked(caller, topic, group, &request).await;
             }
@@ -236,6 +252,25 @@ impl TopicAdmin {
             Ok(events)
         })
     }
+}
+
+/// Returns the owner of a new group. Only an administrator of the topic can choose it, as a restore does.
+fn group_owner(view: &ClusterView, caller: &Caller, topic: Resource<'_>, chosen: String) -> Result<String, v1::Error> {
+    if chosen.is_empty()
+        || !view.registry.supports(Feature::GroupOwners)
+        || !permits(view, caller, Permission::Admin, topic)
+    {
+        return Ok(new_group_owner(view, caller, topic));
+    }
+    if chosen != ANONYMOUS {
+        check_principal(&chosen)?;
+    }
+    Ok(chosen)
+}
+
+/// Whether a change has only the settings that a worker declares when it joins. Widening those discards no event.
+fn is_declaration(changes: &v1::GroupSettings) -> bool {
+    v1::GroupSettings { filter: None, ack_deadline_ms: None, ..changes.clone() } == v1::GroupSettings::default()
 }
 
 pub(super) fn check(namespace: &str, topic: &str, group: &str) -> Result<(), v1::Error> {

@@ -35,11 +35,7 @@ impl TopicAdmin {
             let ListPendingEventsRequest { topic, namespace, group, failed_only, page_size, page_token } = request;
             check(&namespace, &topic, &group)?;
             // Keys and errors are derived from the events' data.
-            self.store.check(
-                caller,
-                Permission::Subscribe,
-                Resource::Topic(namespace_or_default(&namespace), &topic),
-            )?;
+            self.store.check(caller, Permission::Read, Resource::Topic(namespace_or_default(&namespace), &topic))?;
             let (first_partition, first_offset) = parse_page_token(&page_token)?;
             let page_size = if page_size == 0 { PAGE_EVENTS_DEFAULT } else { page_size.min(PAGE_EVENTS_MAX) };
             let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;

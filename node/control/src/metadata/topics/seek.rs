@@ -3,10 +3,10 @@
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::access::{GroupRequest, GroupUse};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::Settle;
-use weft_proto::v1::{self, ErrorCode, Permission, StartAt};
+use weft_proto::v1::{self, ErrorCode, StartAt};
 
 use super::groups::{check, find};
 use super::{CHANGE_TIMEOUT, TopicAdmin};
@@ -28,7 +28,7 @@ impl TopicAdmin {
             check(namespace, topic, group)?;
             let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
             let (topic, group) = find(&registry, namespace, topic, group)?;
-            self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
+            self.store.check_group(caller, GroupRequest::of(topic, group, GroupUse::Manage))?;
             let (seek, seek_ms) = target(&request)?;
             if let Some(index) = request.partition.filter(|index| *index >= topic.partitions) {
                 let message =

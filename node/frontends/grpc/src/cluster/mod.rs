@@ -41,8 +41,8 @@ impl cluster_server::Cluster for ClusterService {
         Ok(Response::new(v1::ListMembersResponse { members: operate::members(&view) }))
     }
 
-    async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> RpcResult<v1::ClusterStatus> {
-        self.cluster.status().map(Response::new).map_err(status)
+    async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> RpcResult<v1::ClusterStatus> {
+        self.cluster.status(&caller(&request)).map(Response::new).map_err(status)
     }
 
     async fn check_node_stop(

@@ -318,7 +318,7 @@ async fn explains_state_of_event_in_each_group() {
     let event_bytes_max = 1 << 20;
     let topic = CreateTopic { name, partitions, event_bytes_max, ..CreateTopic::default() };
     frontend.registry.run(Command::CreateTopic(topic));
-    let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None, ack_deadline_ms: 0 };
+    let group = CreateGroup { topic: 1, name: "billing".into(), start: 1, settings: None, ..Default::default() };
     frontend.registry.run(Command::CreateGroup(group));
     let why = v1::ListDecisionsRequest { about: "orders/0/3".into(), ..Default::default() };
     let lines = frontend.client.list_decisions(why).await.expect("decisions").into_inner().now;

@@ -82,10 +82,15 @@ impl ReflectionService {
         (ServerReflectionServer::new(self.clone()), AlphaServer::new(self.clone()))
     }
 
-    /// The full names of all services that can be called through this node.
-    fn names(&self, namespace: &str) -> Vec<ServiceResponse> {
+    /// The full names of the node's own services, and of those that the caller may see or call.
+    fn names(&self, caller: &Caller, namespace: &str) -> Vec<ServiceResponse> {
         let view = self.view.borrow();
-        let users = view.registry.services(namespace).flat_map(|service| service.grpc_services());
+        let sees_all = access::may_see_namespace(&view, caller, namespace);
+        let is_visible = |service: &&Service| {
+            let on = Resource::Service(namespace, &service.record().name);
+            sees_all || access::permits(&view, caller, Permission::Call, on) || access::needs_no_role(&view, caller, on)
+        };
+        let users = view.registry.services(namespace).filter(is_visible).flat_map(|service| service.grpc_services());
         let names: BTreeSet<&str> = BUILT_IN.services().chain(users.map(String::as_str)).collect();
         names.into_iter().map(|name| ServiceResponse { name: name.to_owned() }).collect()
     }
@@ -175,7 +180,7 @@ impl ReflectionSession {
         let query = request.message_request.as_ref();
         match query.ok_or_else(|| Status::invalid_argument("the reflection request is empty"))? {
             MessageRequest::ListServices(_) => {
-                let service = self.reflection.names(&self.namespace);
+                let service = self.reflection.names(&self.caller, &self.namespace);
                 Ok(MessageResponse::ListServicesResponse(ListServiceResponse { service }))
             }
             MessageRequest::FileByFilename(name) => {

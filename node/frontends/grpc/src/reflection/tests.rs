@@ -211,4 +211,6 @@ async fn descriptors_require_call_permission() {
         assert_ne!(answer, file, "{symbol}");
     }
     assert_eq!(*queried.lock(), ["shop.Cart"; 2], "the query falls through to the mesh, which reports the denial");
+    let names = conversation.reflection.names(&conversation.caller, "");
+    assert_eq!(names.len(), BUILT_IN.services().count(), "{names:?}");
 }

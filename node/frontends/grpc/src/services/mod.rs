@@ -68,7 +68,7 @@ impl services_server::Services for DiscoveryService {
     }
 
     async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> RpcResult<v1::ListServicesResponse> {
-        let services = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
+        let services = self.0.list(&caller(&request), &request.get_ref().namespace).await.map_err(status)?;
         let page = request.get_ref();
         let (services, next_page_token) = paginate(services, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListServicesResponse { services, next_page_token }))
@@ -80,7 +80,7 @@ impl services_server::Services for DiscoveryService {
     ) -> RpcResult<v1::ServiceDescription> {
         let caller = caller(&request);
         let v1::DescribeServiceRequest { service, namespace, with_descriptors } = request.into_inner();
-        let mut described = self.0.describe(&namespace, &service).await.map_err(status)?;
+        let mut described = self.0.describe(&caller, &namespace, &service).await.map_err(status)?;
         if with_descriptors && let Some(known) = &described.service {
             described.descriptors = self.0.descriptors(&caller, &known.namespace, &known.name).map_err(status)?;
         }

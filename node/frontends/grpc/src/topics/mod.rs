@@ -35,7 +35,7 @@ impl topics_server::Topics for TopicsService {
     }
 
     async fn list_topics(&self, request: Request<v1::ListTopicsRequest>) -> RpcResult<v1::ListTopicsResponse> {
-        let topics = self.0.list(&request.get_ref().namespace).await.map_err(status)?;
+        let topics = self.0.list(&caller(&request), &request.get_ref().namespace).await.map_err(status)?;
         let page = request.get_ref();
         let (topics, next_page_token) = paginate(topics, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListTopicsResponse { topics, next_page_token }))
@@ -61,7 +61,7 @@ impl topics_server::Topics for TopicsService {
     }
 
     async fn list_groups(&self, request: Request<v1::ListGroupsRequest>) -> RpcResult<v1::ListGroupsResponse> {
-        let groups = self.0.groups(request.get_ref().clone()).await.map_err(status)?;
+        let groups = self.0.groups(&caller(&request), request.get_ref().clone()).await.map_err(status)?;
         let page = request.get_ref();
         let (groups, next_page_token) = paginate(groups, page.page_size, &page.page_token).map_err(status)?;
         Ok(Response::new(v1::ListGroupsResponse { groups, next_page_token }))

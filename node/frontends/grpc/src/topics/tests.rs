@@ -160,7 +160,7 @@ async fn topics_are_created_listed_described_and_deleted() {
     let listed = frontend.client.list_topics(all).await.expect("of all namespaces").into_inner();
     assert_eq!(listed.topics.len(), 2);
 
-    let create = CreateGroup { topic: 2, name: "g".into(), start: 1, settings: None, ack_deadline_ms: 0 };
+    let create = CreateGroup { topic: 2, name: "g".into(), start: 1, settings: None, ..Default::default() };
     frontend.registry.run(Command::CreateGroup(create));
     let describe = v1::DescribeTopicRequest { name: "alerts".into(), namespace: String::new() };
     let described = frontend.client.describe_topic(describe.clone()).await.expect("described").into_inner();

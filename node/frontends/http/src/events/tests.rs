@@ -382,7 +382,8 @@ async fn a_consumer_gets_the_format_of_its_group_unless_it_names_one() {
     let store = MetadataStore::new(Arc::new(frontend.node.registry.clone()), frontend.node.registry.view());
     let topic = frontend.node.registry.state().topic("default", "t").expect("it is there").id;
     let settings = Some(GroupSettings { accept: Some("application/cbor".into()), ..GroupSettings::default() });
-    let create = CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings, ack_deadline_ms: 0 };
+    let create =
+        CreateGroup { topic, name: "g".into(), start: StartAt::Earliest as u32, settings, ..Default::default() };
     store.change(&Caller::anonymous(), Command::CreateGroup(create)).await.expect("it is made");
     for (query, kind, member, data) in [
         ("", "application/cbor", "data_base64", json!("oWFhAQ==")),

@@ -99,7 +99,7 @@ impl ConfigDescriber<'_> {
         let RequestContext { frontend, caller, namespace, .. } = self.context;
         let group = KafkaGroupId::new(namespace, name)
             .map_err(|error| Rejection::new(ErrorCode::INVALID_REQUEST, error.message))?;
-        let permitted = frontend.backends.groups.check_namespace(caller, group);
+        let permitted = frontend.backends.groups.check_readable(caller, group);
         permitted.map_err(|error| Rejection::new(group_code(error.clone()), error.message))?;
         Ok(cluster_settings::of_group())
     }

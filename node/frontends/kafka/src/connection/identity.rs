@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use weft_api::error;
 use weft_auth::PasswordError;
 use weft_auth::scram::ScramExchange;
-use weft_cluster_base::caller::{Caller, Credential};
+use weft_cluster_base::caller::Caller;
 use weft_cluster_base::connections::Connection;
 use weft_cluster_registry::registry::names;
 use weft_host::ConnectionPermit;
@@ -190,12 +190,9 @@ impl<'a> Identity<'a> {
 
     fn sign_in_user(&mut self, user: &SavedUser) -> Result<SaslReply, Error> {
         let Frontend { backends, config, .. } = self.frontend;
-        let caller = match backends.access.is_enforced() {
-            true => Caller::authenticated(&user.name, Credential::User(user.id)),
-            false => Caller::anonymous(),
-        };
+        let caller = backends.access.user_caller(user, self.remote)?;
         let namespace = if user.kafka_namespace.is_empty() { &config.namespace } else { &user.kafka_namespace };
-        self.sign_in(caller.at(self.remote), namespace)
+        self.sign_in(caller, namespace)
     }
 
     fn sign_in(&mut self, caller: Caller, namespace: &str) -> Result<SaslReply, Error> {

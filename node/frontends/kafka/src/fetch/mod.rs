@@ -147,7 +147,7 @@ async fn resolve(context: &RequestContext, requested: Vec<FetchTopic>) -> Vec<To
 /// Also counts the connection toward the namespace's quota.
 fn authorize(context: &RequestContext, topic: &str) -> Result<(), ErrorCode> {
     let sessions = &context.frontend.backends.sessions;
-    let checked = sessions.check(&context.caller, Permission::Subscribe, Resource::Topic(&context.namespace, topic));
+    let checked = sessions.check(&context.caller, Permission::Read, Resource::Topic(&context.namespace, topic));
     checked.map_err(|error| read_error_code(&error))
 }
 

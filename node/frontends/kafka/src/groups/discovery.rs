@@ -56,7 +56,7 @@ fn coordinator(context: &RequestContext, key_type: i8, key: &str) -> Result<Brok
 fn group_shard(context: &RequestContext, key: &str) -> Result<Option<ShardId>, (ErrorCode, String)> {
     let group =
         KafkaGroupId::new(&context.namespace, key).map_err(|error| (ErrorCode::INVALID_GROUP_ID, error.message))?;
-    backend(context).check_namespace(&context.caller, group).map_err(|error| {
+    backend(context).check_readable(&context.caller, group).map_err(|error| {
         let message = error.message.clone();
         match group_code(error) {
             ErrorCode::NOT_COORDINATOR => (ErrorCode::COORDINATOR_NOT_AVAILABLE, message),

@@ -24,7 +24,7 @@ pub(super) fn on_topic(context: &RequestContext, view: &ClusterView, name: &str)
     let write = if view.is_audit(&context.namespace, name) { 0 } else { WRITE };
     DESCRIBE
         | DESCRIBE_CONFIGS
-        | granted(Permission::Subscribe, READ)
+        | granted(Permission::Read, READ)
         | granted(Permission::Publish, write)
         | granted(Permission::Admin, CREATE | DELETE | ALTER | ALTER_CONFIGS)
 }

@@ -188,7 +188,7 @@ impl Weft for ApiSession {
     }
 
     async fn list_topics(&mut self, name_space: String) -> Result<Vec<v1::Topic>, Error> {
-        let topics = self.api.topics.list(self.names.namespace(&name_space)).await?;
+        let topics = self.api.topics.list(&self.caller, self.names.namespace(&name_space)).await?;
         Ok(topics.into_iter().map(|topic| self.names.topic(topic)).collect())
     }
 
@@ -230,7 +230,7 @@ impl Weft for ApiSession {
         let qualified = self.names.read(&group.topic);
         let v1::Group { name: group, start, settings, .. } = group;
         let QualifiedName { namespace, name: topic } = qualified.clone();
-        let request = v1::CreateGroupRequest { topic, namespace, group, start, settings };
+        let request = v1::CreateGroupRequest { topic, namespace, group, start, settings, owner: String::new() };
         self.api.topics.create_group(&self.caller, request).await.map(|group| self.names.group(&qualified, group))
     }
 
@@ -247,7 +247,11 @@ impl Weft for ApiSession {
         let qualified = self.names.read(&topic);
         checks::topic(&qualified.namespace, &qualified.name)?;
         let QualifiedName { namespace, name: topic } = qualified.clone();
-        let groups = self.api.topics.groups(v1::ListGroupsRequest { namespace, topic, ..Default::default() }).await?;
+        let groups = self
+            .api
+            .topics
+            .groups(&self.caller, v1::ListGroupsRequest { namespace, topic, ..Default::default() })
+            .await?;
         Ok(groups.into_iter().map(|group| self.names.group(&qualified, group)).collect())
     }
 
@@ -346,11 +350,11 @@ impl Weft for ApiSession {
 
     async fn list_instances(&mut self, service_name: String) -> Result<Vec<v1::Instance>, Error> {
         let QualifiedName { namespace, name } = self.names.read(&service_name);
-        Ok(self.api.services.describe(&namespace, &name).await?.instances)
+        Ok(self.api.services.describe(&self.caller, &namespace, &name).await?.instances)
     }
 
     async fn list_services(&mut self, name_space: String) -> Result<Vec<v1::Service>, Error> {
-        let services = self.api.services.list(self.names.namespace(&name_space)).await?;
+        let services = self.api.services.list(&self.caller, self.names.namespace(&name_space)).await?;
         let named =
             |service: v1::Service| v1::Service { name: self.names.write(&service.namespace, &service.name), ..service };
         Ok(services.into_iter().map(named).collect())
@@ -418,6 +422,6 @@ impl Weft for ApiSession {
     }
 
     async fn get_status(&mut self) -> Result<v1::ClusterStatus, Error> {
-        self.api.cluster.status()
+        self.api.cluster.status(&self.caller)
     }
 }

@@ -124,7 +124,7 @@ impl CallRouter {
     }
 
     async fn denied_by_roles(&self, call: &CallSpec<'_>) -> Error {
-        if !self.enforces_access {
+        if !self.view.borrow().enforces_access {
             return pending().await;
         }
         let mut views = self.view.clone();

@@ -111,7 +111,7 @@ impl ThriftSession {
         router.check_hops(call)?;
         router.check_quota(call, path, began)?;
         let view = router.view.borrow().clone();
-        if router.enforces_access {
+        if view.enforces_access {
             router.authorize(&view, call, path)?;
         }
 
@@ -161,7 +161,7 @@ impl ThriftSession {
 
     /// Returns whether a running call can lose its permission.
     pub fn enforces_access(&self) -> bool {
-        self.calls.router.enforces_access
+        self.calls.router.view.borrow().enforces_access
     }
 
     /// Checks that a running call is still permitted.

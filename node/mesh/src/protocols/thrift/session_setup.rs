@@ -86,7 +86,7 @@ impl CallProxy<ThriftPool> {
         let mut session_number = None;
         loop {
             let view = router.view.borrow().clone();
-            if router.enforces_access {
+            if view.enforces_access {
                 router.authorize(&view, call, head.path())?;
             }
             let rotation = router.balancer_pools.get(&view, call.namespace, call.service)?;
