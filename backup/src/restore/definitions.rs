@@ -1,7 +1,7 @@
 //! Restores cluster metadata: topic settings, schemas, groups and their cursors, handlers, roles, services and quotas.
 
 use serde_json::Value;
-use weft_common::address::redact_url;
+use weft_common::address::redact_webhook;
 use weft_proto::v1;
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, Error as Refusal, ErrorCode, GroupSettings, StartAt};
@@ -134,21 +134,24 @@ async fn set_group(
         // It belongs to the group of the original topic.
         settings.dead_letter_topic = None;
     }
-    Ok(place_group(target, &known.name, settings, &done, &redeliveries).await)
+    Ok(place_group(target, known, settings, &done, &redeliveries).await)
 }
 
 /// Creates a group, which stays paused until it has its position.
 async fn place_group(
     target: &TopicRestore,
-    group: &str,
+    known: &v1::Group,
     settings: GroupSettings,
     done: &[(u32, u64, u64)],
     redeliveries: &[(u32, u64, u64)],
 ) -> Result<(), Refusal> {
     let groups = target.client.groups();
     let topic = &target.name;
+    let group = &known.name;
     let paused = GroupSettings { paused: Some(true), ..settings.clone() };
-    match retry_unknown_outcome(|| groups.create(topic, group, StartAt::Earliest, paused.clone())).await {
+    match retry_unknown_outcome(|| groups.create_for(&known.owner, topic, group, StartAt::Earliest, paused.clone()))
+        .await
+    {
         Ok(_) => {}
         // An earlier attempt created it.
         Err(error) if error.code() == ErrorCode::FailedPrecondition => {}
@@ -181,7 +184,7 @@ pub(crate) async fn handlers(targets: &[TopicRestore], report: &mut RestoreRepor
                  `weft handler bind --secret-file`{}",
                 handler.group,
                 target.full_name(),
-                weft_batch::handler_name(&redact_url(&handler.service), &handler.method),
+                weft_batch::handler_name(&redact_webhook(&handler.service), &handler.method),
                 if handler.structured { " and `--structured`" } else { "" },
             ));
         }

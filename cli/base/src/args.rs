@@ -45,7 +45,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-pub use access::{Grant, Permission, Role, Token, TokenFlags};
+pub use access::{AccessMode, Grant, Permission, Role, Token, TokenFlags};
 pub use agent::{Agent, AgentPort};
 pub use apply::{Apply, Export, RESOURCE_KINDS};
 pub use backup::Backup;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 use weft_auth::new_token;
-use weft_cli_base::args::{Grant as GrantCommand, Permission, Role as RoleCommand, Token as TokenCommand};
+use weft_cli_base::args::{AccessMode, Grant as GrantCommand, Permission, Role as RoleCommand, Token as TokenCommand};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, format_time};
 use weft_cli_base::server::Target;
@@ -117,12 +117,13 @@ pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) ->
     let client = connect(target).await?;
     let access = client.access();
     match command {
-        RoleCommand::Set { name, allow, mut namespaces, topics, services, methods, trial } => {
+        RoleCommand::Set { name, allow, mut namespaces, topics, services, methods, groups, trial } => {
             if namespaces.is_empty() {
                 namespaces.push(target.namespace.clone());
             }
             let allows = allow.into_iter().map(|permission| to_sdk_permission(permission).into()).collect();
-            let role = access.set_role(Role { name, allows, namespaces, topics, services, methods, trial }).await?;
+            let role =
+                access.set_role(Role { name, allows, namespaces, topics, services, methods, trial, groups }).await?;
             let sentence = format!(
                 "role {} {} {} in namespaces {}, on {}",
                 role.name,
@@ -186,6 +187,17 @@ pub async fn grant(command: GrantCommand, target: &Target, output: &mut Output) 
     }
 }
 
+pub(crate) async fn set_mode(client: &weft_sdk::Client, mode: AccessMode, output: &mut Output) -> Result<(), Failure> {
+    client.access().set_enforced(mode == AccessMode::On).await?;
+    let sentence = match mode {
+        AccessMode::On => {
+            "every node enforces access control from its next start; restart those that `weft check` names"
+        }
+        AccessMode::Off => "each node follows its own access.mode from its next start",
+    };
+    output.print_result(&json!({"enforced": mode == AccessMode::On}), sentence)
+}
+
 fn to_sdk_permission(permission: Permission) -> weft_sdk::Permission {
     match permission {
         Permission::Publish => weft_sdk::Permission::Publish,
@@ -194,6 +206,7 @@ fn to_sdk_permission(permission: Permission) -> weft_sdk::Permission {
         Permission::Register => weft_sdk::Permission::Register,
         Permission::Admin => weft_sdk::Permission::Admin,
         Permission::Serve => weft_sdk::Permission::Serve,
+        Permission::Read => weft_sdk::Permission::Read,
         Permission::Tap => weft_sdk::Permission::Tap,
     }
 }
@@ -209,18 +222,19 @@ fn allowed(role: &Role) -> String {
     names(role).join(", ")
 }
 
-/// Describes the topics, services and methods that a role applies to.
+/// Describes the topics, services, methods and groups that a role applies to.
 fn about(role: &Role) -> String {
     let some =
         |kind: &str, patterns: &[String]| (!patterns.is_empty()).then(|| format!("{kind} {}", patterns.join(", ")));
+    let limits = some("methods", &role.methods).into_iter().chain(some("groups", &role.groups));
     let some: Vec<String> = some("topics", &role.topics).into_iter().chain(some("services", &role.services)).collect();
     let resources = if some.is_empty() { "all topics and services".to_owned() } else { some.join("; ") };
-    if role.methods.is_empty() { resources } else { format!("{resources}; methods {}", role.methods.join(", ")) }
+    std::iter::once(resources).chain(limits).collect::<Vec<_>>().join("; ")
 }
 
 fn object(role: &Role) -> Value {
     json!({
         "name": role.name, "allows": names(role), "namespaces": role.namespaces, "topics": role.topics,
-        "services": role.services, "methods": role.methods, "trial": role.trial,
+        "services": role.services, "methods": role.methods, "groups": role.groups, "trial": role.trial,
     })
 }

@@ -47,6 +47,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::SafeToStop { node, wait } => {
             safe_to_stop::run(&cluster, &node, wait.unwrap_or_default(), output).await
         }
+        Command::Access { mode } => crate::access::set_mode(&client, mode, output).await,
         Command::Scrub(command) => scrub::run(command, &cluster, output).await,
         Command::Drain { node, undo, detach, timeout } => {
             scaling::drain(&cluster, &node, (undo, detach), timeout, output).await

@@ -7,7 +7,7 @@ use std::time::Duration;
 use weft_proto::v1::access_client::AccessClient;
 use weft_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, DeleteRoleRequest, Grant, ListGrantsRequest, ListQuotasRequest,
-    ListRolesRequest, ListTokensRequest, Quota, RevokeTokenRequest, Role,
+    ListRolesRequest, ListTokensRequest, Quota, RevokeTokenRequest, Role, SetAccessModeRequest,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
@@ -156,6 +156,16 @@ impl Access {
         let revoke = |channel, request| async move { AccessClient::new(channel).revoke_token(request).await };
         let request = RevokeTokenRequest { id: id.to_owned(), last };
         self.client.rpc_once("revoke a token", request, revoke).await.map(drop)
+    }
+
+    /// Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
+    ///
+    /// # Errors
+    ///
+    /// `FeatureLevel` until the upgrade to feature level 7 is finalized.
+    pub async fn set_enforced(&self, enforced: bool) -> Result<(), Error> {
+        let set = |channel, request| async move { AccessClient::new(channel).set_access_mode(request).await };
+        self.client.rpc("set the access mode", SetAccessModeRequest { enforced: Some(enforced) }, set).await.map(drop)
     }
 
     /// Replaces a namespace's quota. A quota without any limit removes the quota.

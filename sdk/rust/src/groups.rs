@@ -123,6 +123,23 @@ impl Groups {
         start: StartAt,
         settings: GroupSettings,
     ) -> Result<Group, Error> {
+        self.create_for("", topic, group, start, settings).await
+    }
+
+    /// Like [`Groups::create`], for a group that belongs to the principal `owner`. The owner is ignored unless the caller administers
+    /// the topic.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Groups::create`].
+    pub async fn create_for(
+        &self,
+        owner: &str,
+        topic: &str,
+        group: &str,
+        start: StartAt,
+        settings: GroupSettings,
+    ) -> Result<Group, Error> {
         let start = match start {
             StartAt::Earliest => v1::StartAt::Earliest,
             StartAt::Now => v1::StartAt::Now,
@@ -133,7 +150,7 @@ impl Groups {
         let group = group.to_owned();
         let start = start.into();
         let settings = Some(settings);
-        let request = CreateGroupRequest { topic, namespace, group, start, settings };
+        let request = CreateGroupRequest { topic, namespace, group, start, settings, owner: owner.to_owned() };
         self.client
             .rpc_once("create a group", request, |channel, request| async move {
                 TopicsClient::new(channel).create_group(request).await

@@ -21,7 +21,7 @@ services = [{ name = 'shop.Cart', descriptors_file = 'cart.proto' }]";
 fn apply(node: &str, text: &str, flags: &[&str]) -> Result<Value> {
     let mut apply = command()?;
     apply.args(["--server", node, "--json", "apply", "-f", "-"]).args(flags);
-    apply.env("WEBHOOK_DEFAULT_ORDERS_MAIL", "key=5ec2e7");
+    apply.env("WEBHOOK_DEFAULT_ORDERS_MAIL", "/mail?key=5ec2e7");
     let mut child = apply.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     child.stdin.take().context("stdin")?.write_all(text.as_bytes())?;
     let output = child.wait_with_output()?;

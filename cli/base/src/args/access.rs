@@ -139,6 +139,8 @@ pub enum Role {
   weft role set order-writer --allow publish --topic 'orders*'
   weft role set shop --allow publish,subscribe,call,register --in 'shop-*'
   weft role set cart-reader --allow call --service shop.Cart --method Get --method List
+  weft role set billing --allow subscribe --topic orders --group 'billing*'
+  weft role set dashboard --allow read --in '*'
   weft role set operator --allow admin --in '*'")]
     Set {
         /// Role name.
@@ -160,6 +162,10 @@ pub enum Role {
         /// Repeatable. Default: all methods.
         #[arg(long = "method", value_name = "METHOD")]
         methods: Vec<String>,
+        /// Pattern of the consumer groups that the subscribe permission covers, whoever has created them. Others cannot
+        /// create those groups, unless the pattern is *. Repeatable. Default: the groups that the identity has created.
+        #[arg(long = "group", value_name = "PATTERN")]
+        groups: Vec<String>,
         /// Make it a trial role, which grants nothing. `weft role trial` lists the requests that it would deny.
         #[arg(long)]
         trial: bool,
@@ -226,6 +232,17 @@ pub enum Permission {
     Tap,
     /// Register service instances, without changing routes or settings.
     Serve,
+    /// Read events and keys without a consumer group, which changes nothing.
+    Read,
+}
+
+/// Whether the cluster enforces access control.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum AccessMode {
+    /// Every node that starts enforces access control.
+    On,
+    /// Each node that starts follows its own access.mode.
+    Off,
 }
 
 #[derive(Debug, Subcommand)]

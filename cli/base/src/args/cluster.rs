@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::parse_time;
+use super::{AccessMode, parse_time};
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
@@ -32,6 +32,14 @@ pub enum Cluster {
         /// Wait up to this long for other replicas to return or catch up, such as 10m. Default: do not wait.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         wait: Option<Duration>,
+    },
+    /// Turn access control on or off for all nodes, from their next start.
+    ///
+    /// A core node that starts with access.mode = "enforce" turns it on. To turn it off, remove that setting from all
+    /// nodes, run this command, and restart them.
+    Access {
+        /// The new mode.
+        mode: AccessMode,
     },
     /// Verify the stored data now, or show the progress of that.
     #[command(subcommand)]

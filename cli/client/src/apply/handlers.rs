@@ -1,6 +1,6 @@
 //! The `[[handlers]]` entries of a file.
 //!
-//! The query of a webhook's URL often holds a key, so an export replaces it with the name of an environment variable.
+//! The path or query of a webhook's URL often holds a key, so an export replaces both with the name of an environment variable.
 
 use weft_batch::{handler_name, is_webhook, service_and_method};
 use weft_cluster_base::ids::TopicId;
@@ -24,6 +24,8 @@ pub(super) struct HandlerEntry {
     target: String,
     /// The environment variable that holds the query of the URL.
     query_env: String,
+    /// The environment variable that holds the path and the query of the URL.
+    path_env: String,
     structured: bool,
 }
 
@@ -33,17 +35,34 @@ impl Section for HandlerEntry {
         fields.required("group", &mut self.group, &Text);
         fields.required("target", &mut self.target, &Text);
         fields.field("query_env", &mut self.query_env, &Text);
+        fields.field("path_env", &mut self.path_env, &Text);
         fields.field("structured", &mut self.structured, &Flag);
 
-        if self.query_env.is_empty() {
-            return;
+        for (key, variable) in [("query_env", &self.query_env), ("path_env", &self.path_env)] {
+            if !variable.is_empty() && !variable.starts_with(VARIABLE_PREFIX) {
+                fields.reject(key, &format!("the variable's name must begin with {VARIABLE_PREFIX}"));
+            }
         }
-        if !self.query_env.starts_with(VARIABLE_PREFIX) {
-            fields.reject("query_env", &format!("the variable's name must begin with {VARIABLE_PREFIX}"));
-        }
-        if !is_webhook(&self.target) || self.target.contains('?') {
+        if !self.query_env.is_empty() && (!is_webhook(&self.target) || self.target.contains('?')) {
             fields.reject("query_env", "`target` must be a URL without a query");
         }
+        if !self.path_env.is_empty()
+            && (!is_webhook(&self.target) || split_path(&self.target).1.is_some() || !self.query_env.is_empty())
+        {
+            fields.reject(
+                "path_env",
+                "`target` must be a URL without a path or a query, and `query_env` must not be set",
+            );
+        }
+    }
+}
+
+/// Splits a webhook's URL after its host and port. A lone `/` stays with the URL.
+fn split_path(url: &str) -> (&str, Option<&str>) {
+    let Some((_, rest)) = url.split_once("://") else { return (url, None) };
+    match rest.find(['/', '?']).map(|at| url.split_at(url.len() - rest.len() + at)) {
+        Some((origin, path)) if path.len() > 1 => (origin, Some(path)),
+        _ => (url, None),
     }
 }
 
@@ -58,14 +77,15 @@ fn split_query(url: &str) -> (&str, Option<&str>) {
 impl HandlerEntry {
     fn of(topic: &TopicRecord, group: &GroupRecord) -> Option<HandlerEntry> {
         let handler = group.handler.as_ref()?;
-        let (service, query) = split_query(&handler.service);
+        let (service, path) = split_path(&handler.service);
         let variable = format!("{VARIABLE_PREFIX}{}_{}_{}", topic.namespace, topic.name, group.name);
         let variable = variable.to_ascii_uppercase().replace(['.', '-'], "_");
         Some(HandlerEntry {
             topic: topic.name.clone(),
             group: group.name.clone(),
             target: handler_name(service, handler_method(handler)),
-            query_env: if query.is_some() { variable } else { String::new() },
+            query_env: String::new(),
+            path_env: if path.is_some() { variable } else { String::new() },
             structured: handler.structured,
         })
     }
@@ -75,8 +95,11 @@ impl HandlerEntry {
         Some((topic, registry.group(TopicId(topic.id), &self.group)?))
     }
 
-    /// Returns the target with its query, from the environment or else from the current handler of the same URL.
+    /// Returns the target with its secret part, from the environment or else from the current handler at the same place.
     fn resolved_target(&self, context: &PlanContext<'_>, current: Option<&HandlerRecord>) -> Result<String, Error> {
+        if !self.path_env.is_empty() {
+            return self.target_with_path(context, current);
+        }
         if self.query_env.is_empty() {
             return Ok(self.target.clone());
         }
@@ -88,6 +111,21 @@ impl HandlerEntry {
             _ => Err(invalid(format!(
                 "query_env: {} is not set; set it to the part of the URL after `?`",
                 self.query_env
+            ))),
+        }
+    }
+
+    fn target_with_path(&self, context: &PlanContext<'_>, current: Option<&HandlerRecord>) -> Result<String, Error> {
+        let origin = self.target.trim_end_matches('/');
+        let variable = (context.environment)(&self.path_env).unwrap_or_default();
+        match (variable.trim(), current.map(|handler| split_path(&handler.service))) {
+            // Any other text would extend the host's name.
+            (path, _) if path.starts_with(['/', '?']) => Ok(format!("{origin}{path}")),
+            ("", Some((base, Some(path)))) if base == origin => Ok(format!("{origin}{path}")),
+            (path, _) => Err(invalid(format!(
+                "path_env: {} {}; set it to the part of the URL after the host, such as /hooks/KEY",
+                self.path_env,
+                if path.is_empty() { "is not set" } else { "does not begin with `/`" }
             ))),
         }
     }
@@ -109,8 +147,8 @@ impl Resource for HandlerEntry {
 
     fn secret(&self, registry: &State, namespace: &str) -> Option<(&'static str, String)> {
         let (_, group) = self.find(registry, namespace)?;
-        let (_, query) = split_query(&group.handler.as_ref()?.service);
-        Some(("query", query?.to_owned()))
+        let (_, path) = split_path(&group.handler.as_ref()?.service);
+        Some(("path", path?.to_owned()))
     }
 
     fn commands(&self, context: &mut PlanContext<'_>) -> Result<Vec<Command>, Error> {

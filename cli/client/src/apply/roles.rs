@@ -17,6 +17,7 @@ const PERMISSIONS: Choice = Choice(&[
     ("admin", Permission::Admin as i32),
     ("tap", Permission::Tap as i32),
     ("serve", Permission::Serve as i32),
+    ("read", Permission::Read as i32),
 ]);
 
 /// The entry of the built-in role has only grants.
@@ -35,6 +36,7 @@ impl Section for RoleEntry {
         fields.field("topics", &mut role.topics, &List(Text));
         fields.field("services", &mut role.services, &List(Text));
         fields.field("methods", &mut role.methods, &List(Text));
+        fields.field("groups", &mut role.groups, &List(Text));
         fields.field("trial", &mut role.trial, &Flag);
         fields.field("granted_to", &mut self.granted_to, &List(Text));
 

@@ -38,7 +38,7 @@ struct Cluster {
 
 impl Cluster {
     fn at_level(level: u32) -> Cluster {
-        Cluster { registry: State::from_proto(empty_registry(level)).unwrap(), variable: Some("key=5ec2e7") }
+        Cluster { registry: State::from_proto(empty_registry(level)).unwrap(), variable: Some("/mail?key=5ec2e7") }
     }
 
     fn with(text: &str) -> Cluster {
@@ -175,17 +175,34 @@ fn errors_name_the_line_the_field_and_the_remedy() {
 }
 
 #[test]
-fn the_query_of_a_webhook_is_never_printed() {
+fn the_path_of_a_webhook_is_never_printed() {
     let mut cluster = Cluster::at_level(6);
     cluster.variable = None;
     assert!(cluster.apply(ALL_KINDS).unwrap_err().contains("WEBHOOK_DEFAULT_ORDERS_MAIL is not set"));
-    cluster.variable = Some("key=5ec2e7");
+    cluster.variable = Some("/mail?key=5ec2e7");
     assert!(!cluster.apply(ALL_KINDS).unwrap().contains("5ec2e7"));
     cluster.variable = None;
     assert_eq!(cluster.apply(ALL_KINDS), Ok(String::new()));
-    cluster.variable = Some("?key=0the2");
-    assert_eq!(cluster.apply(ALL_KINDS).unwrap(), "~ handler orders/mail\n    query: \"(hidden)\" -> \"(changed)\"");
+    cluster.variable = Some("/mail?key=0the2");
+    assert_eq!(cluster.apply(ALL_KINDS).unwrap(), "~ handler orders/mail\n    path: \"(hidden)\" -> \"(changed)\"");
     assert!(cluster.registry.handled_groups().any(|(_, handler)| handler.service.ends_with("/mail?key=0the2")));
+    cluster.variable = Some(".example/");
+    assert!(cluster.apply(ALL_KINDS).unwrap_err().contains("does not begin with `/`"));
+
+    let with_query = ALL_KINDS.replace("9\"\npath_env", "9/mail\"\nquery_env");
+    for variable in [None, Some("?key=0the2")] {
+        cluster.variable = variable;
+        assert_eq!(cluster.apply(&with_query), Ok(String::new()));
+    }
+}
+
+#[test]
+fn a_role_with_groups_is_exported_as_it_was_applied() {
+    let file = "[[roles]]\nname = \"billing\"\nallows = [\"subscribe\", \"read\"]\nnamespaces = [\"default\"]\ngroups = [\"billing*\"]\n";
+    let mut cluster = Cluster::at_level(7);
+    cluster.apply(file).unwrap();
+    assert!(cluster.export("default").contains(file), "{}", cluster.export("default"));
+    assert!(Cluster::at_level(6).apply(file).is_err());
 }
 
 #[test]

@@ -144,7 +144,7 @@ fn group_json(group: &Group) -> Value {
         "max_in_flight": settings.max_in_flight(), "order": order(&settings), "paused": settings.paused(),
         "dead_letter_topic": settings.dead_letter_topic(), "filter": settings.filter(), "handler": group.handler,
         "accept": settings.accept(), "max_concurrent": settings.max_concurrent(), "rate_limit": settings.rate_limit(),
-        "rate_period_ms": rate_period_ms(&settings), "fair_header": settings.fair_header(),
+        "rate_period_ms": rate_period_ms(&settings), "fair_header": settings.fair_header(), "owner": group.owner,
     })
 }
 
