@@ -119,7 +119,7 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.tls.ca = "/tls/ca.pem".into();
     config.tls.cert = "/tls/node.pem".into();
     config.tls.key = "/tls/node.key".into();
-    if plan.enforces_access {
+    if plan.enforces_access && node < plan.nodes - plan.unconfigured {
         config.access.mode = AccessMode::Enforce;
         config.access.admin_token_file = ADMIN_TOKEN_FILE.into();
     }

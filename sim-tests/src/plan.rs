@@ -80,6 +80,8 @@ pub struct Plan {
     pub counter_callers: usize,
     /// Nodes enforce access control, and clients authenticate with an administrator's token.
     pub enforces_access: bool,
+    /// The last `unconfigured` nodes have the default `[access]` settings, even with `enforces_access`.
+    pub unconfigured: usize,
     /// The maximum number of proposals in flight per shard.
     pub in_flight_max: usize,
     /// Overrides `raft.accept_timeout`.
@@ -275,6 +277,7 @@ impl Plan {
             forget_after: FORGET_AFTER,
             counter_callers: 0,
             enforces_access: false,
+            unconfigured: 0,
             in_flight_max: if seed % 3 == 1 { [4, 2, 8][(seed / 3 % 3) as usize] } else { 1 },
             accept_timeout: None,
             settings: Vec::new(),
@@ -344,6 +347,7 @@ impl Plan {
             forget_after: FORGET_AFTER,
             counter_callers: 0,
             enforces_access: false,
+            unconfigured: 0,
             in_flight_max: 1,
             accept_timeout: None,
             settings: Vec::new(),

@@ -1,6 +1,9 @@
 //! Token revocation with open streams. The streams end on every node that learns of it, even while another node is
 //! down. A partitioned node delivers no new events to the token's holder. Also, what visitors can read.
 
+mod cluster_mode;
+mod tenants;
+
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use weft_sdk::{Client, Error, ErrorCode, Permission, Role, StartAt, Token};
