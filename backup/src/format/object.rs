@@ -1,6 +1,7 @@
 //! Backup objects: consecutive stored batches of one partition, under a name that identifies their content.
 
 use bytes::{Bytes, BytesMut};
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use weft_batch::{Batch, Header};
 use weft_proto::v1::OffsetGap;
@@ -93,8 +94,7 @@ impl Object {
 
 /// The SHA-256 of bytes, in hex.
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
 }
 
 /// Collects batches into an object.

@@ -3,6 +3,7 @@
 //! A token holds the sort key of the last result of its page. It works on every node, and inserts and deletes never make a later
 //! page repeat or skip a result.
 
+use data_encoding::HEXLOWER;
 use prost::Message;
 use weft_cluster_base::errors::error;
 use weft_proto::v1::{self, Error, ErrorCode};
@@ -102,13 +103,11 @@ fn select_page(
 
 /// Hexadecimal needs no escaping in a URL. The final NUL reveals a truncated token.
 fn encode_token(kind: &str, (first, second): (&str, &str)) -> String {
-    format!("{kind}\0{first}\0{second}\0").bytes().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(format!("{kind}\0{first}\0{second}\0").as_bytes())
 }
 
 fn decode_token(kind: &str, token: &str) -> Option<(String, String)> {
-    let byte_at = |index: usize| u8::from_str_radix(token.get(index..index + 2)?, 16).ok();
-    let bytes: Vec<u8> = (0..token.len()).step_by(2).map(byte_at).collect::<Option<_>>()?;
-    let text = String::from_utf8(bytes).ok()?;
+    let text = String::from_utf8(HEXLOWER.decode(token.as_bytes()).ok()?).ok()?;
     let (first, second) = text.strip_prefix(kind)?.strip_prefix('\0')?.strip_suffix('\0')?.split_once('\0')?;
     Some((first.to_owned(), second.to_owned()))
 }

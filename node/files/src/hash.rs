@@ -1,9 +1,8 @@
 //! A resumable SHA-256, so that one node can save the hash state of an upload and another can continue it.
 
-use std::fmt::Write;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER;
 use sha2::digest::common::hazmat::{SerializableState, SerializedState};
 use sha2::{Digest, Sha256};
 
@@ -18,10 +17,7 @@ impl Hash {
 
     /// Returns the digest in hexadecimal.
     pub(super) fn digest(&self) -> String {
-        self.0.clone().finalize().iter().fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+        HEXLOWER.encode(&self.0.clone().finalize())
     }
 
     /// Serializes the state as base64.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -289,7 +290,7 @@ fn trust_store(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertSto
 /// Returns a CA's ID for output and metrics: the last bytes of its public key, in hexadecimal.
 pub(crate) fn authority_id(authority: &TrustAnchor<'_>) -> String {
     let key = authority.subject_public_key_info.as_ref();
-    key[key.len().saturating_sub(ID_BYTES)..].iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&key[key.len().saturating_sub(ID_BYTES)..])
 }
 
 pub(crate) fn unix_time(at: Millis) -> UnixTime {

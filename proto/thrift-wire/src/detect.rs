@@ -1,5 +1,7 @@
 //! Detects a connection's transport from its first bytes.
 
+use data_encoding::HEXLOWER;
+
 use crate::{Error, NAME_BYTES_MAX};
 
 /// The framing of a connection's messages.
@@ -74,5 +76,5 @@ fn is_name(first: &[u8], letter: u8) -> bool {
 
 /// Formats the first bytes for an error message.
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&bytes[..bytes.len().min(6)])
 }

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use data_encoding::HEXLOWER;
+use pem::{EncodeConfig, LineEnding, Pem};
 use sha2::{Digest, Sha256};
 
-use super::{binary, build_time, empty_directory, hex};
+use super::{binary, build_time, empty_directory};
 use crate::commands::{cargo, output, root, run};
 
 /// The limit on the total size of the image's files.
@@ -53,7 +53,7 @@ pub(crate) fn build_twice() -> Result<()> {
 
 /// The SHA-256 digest of the binary in a build context.
 fn digest(context: &Path) -> Result<String> {
-    Ok(hex(&Sha256::digest(fs::read(context.join("root/usr/bin/weft")).context("read the binary")?)))
+    Ok(HEXLOWER.encode(&Sha256::digest(fs::read(context.join("root/usr/bin/weft")).context("read the binary")?)))
 }
 
 /// Whether a program can be started.
@@ -104,15 +104,6 @@ fn fill(context: &Path, weft: &[u8]) -> Result<()> {
 
 /// Mozilla's root CA certificates as a PEM bundle.
 fn authorities() -> String {
-    let mut pem = String::new();
-    for certificate in webpki_root_certs::TLS_SERVER_ROOT_CERTS {
-        let text = BASE64_STANDARD.encode(certificate);
-        pem.push_str("-----BEGIN CERTIFICATE-----\n");
-        for line in text.as_bytes().chunks(64) {
-            pem.push_str(&String::from_utf8_lossy(line));
-            pem.push('\n');
-        }
-        pem.push_str("-----END CERTIFICATE-----\n");
-    }
-    pem
+    let certificates = webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().map(|der| Pem::new("CERTIFICATE", der.to_vec()));
+    certificates.map(|pem| pem::encode_config(&pem, EncodeConfig::new().set_line_ending(LineEnding::LF))).collect()
 }

@@ -14,6 +14,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
 pub(crate) use deb::verify as verify_package;
@@ -70,14 +71,9 @@ fn write_sums(dist: &Path) -> Result<()> {
     let mut sums = String::new();
     for name in files(dist)? {
         let digest = Sha256::digest(fs::read(dist.join(&name))?);
-        sums.push_str(&format!("{}  {name}\n", hex(&digest)));
+        sums.push_str(&format!("{}  {name}\n", HEXLOWER.encode(&digest)));
     }
     fs::write(dist.join("SHA256SUMS"), sums).context("write the checksums")
-}
-
-/// Formats bytes as lowercase hexadecimal digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The sorted names of the files in a directory.

@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use data_encoding::HEXLOWER;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use sha2::{Digest, Sha256};
 
-use super::{binary, empty_directory, hex, is_installed};
+use super::{binary, empty_directory, is_installed};
 use crate::commands::{dev_binary, output, root, run, stdout_of, target_directory};
 use crate::stages::build;
 
@@ -65,7 +66,7 @@ impl Profile {
             .and_then(|file| GzDecoder::new(file).read_to_end(&mut bytes))
             .with_context(|| format!("read {}", committed.display()))?;
         // Cargo rebuilds every crate when the file's name or modification time changes.
-        let path = target_directory().join(format!("{}.profdata", &hex(&Sha256::digest(&bytes))[..16]));
+        let path = target_directory().join(format!("{}.profdata", &HEXLOWER.encode(&Sha256::digest(&bytes))[..16]));
         if fs::read(&path).ok().as_ref() != Some(&bytes) {
             fs::write(&path, &bytes).with_context(|| format!("write {}", path.display()))?;
         }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use futures::TryStreamExt;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
@@ -10,7 +11,6 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 use tonic::body::Body;
-use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
@@ -37,7 +37,7 @@ pub(super) async fn run(id: &str, out: Option<&Path>, target: &Target, output: &
     let fetched = fetch(&mut nodes, &id, bytes, &mut download, &progress).await;
     progress.finish_and_clear();
     let whole = fetched.and_then(|()| {
-        let actual = encode::hex(&download.hash.finalize());
+        let actual = HEXLOWER.encode(&download.hash.finalize());
         let corrupt = || Failure::failed(format!("file {id} is corrupt: its SHA-256 is {actual}, expected {sha256}"));
         if actual == sha256 { Ok(()) } else { Err(corrupt()) }
     });

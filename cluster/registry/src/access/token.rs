@@ -4,8 +4,7 @@
 //! The secret is 256 random bits and cannot be guessed, so a single SHA-256 suffices. Slow hashes are for passwords,
 //! and would cost more than the request itself.
 
-use std::fmt::Write;
-
+use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use weft_cluster_base::caller::{Caller, Credential};
@@ -51,11 +50,7 @@ pub struct Token<'a> {
 impl<'a> Token<'a> {
     /// Formats a token. Both inputs must be random, and the secret must come from a cryptographic source.
     pub fn write(id: u64, secret: &[u8; SECRET_DIGITS / 2]) -> String {
-        let mut text = format!("{PREFIX}{id:016x}_");
-        for byte in secret {
-            write!(text, "{byte:02x}").expect("a String takes every write");
-        }
-        text
+        format!("{PREFIX}{id:016x}_{}", HEXLOWER.encode(secret))
     }
 
     /// Parses a token. Returns `None` if it is malformed.
