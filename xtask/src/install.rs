@@ -10,6 +10,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 
 use crate::commands::{cargo_command, output, root, run, target_directory};
 
@@ -150,11 +152,9 @@ fn cargo(args: &[&str], directory: &Path, target: &Path) -> Command {
 
 /// The user and system CPU time of all child processes that have exited.
 fn children_cpu_time() -> Result<Duration> {
-    let stat = fs::read_to_string("/proc/self/stat").context("read /proc/self/stat")?;
-    // Field 2 is the program's name in parentheses. Fields 16 and 17 are `cutime` and `cstime`, in ticks of 10 ms.
-    let (_, from_field_3) = stat.rsplit_once(") ").context("parse /proc/self/stat")?;
-    let ticks = from_field_3.split(' ').skip(13).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
-    Ok(Duration::from_millis(ticks * 10))
+    let stat = Stat::from_file("/proc/self/stat").context("read /proc/self/stat")?;
+    // A tick is 10 ms.
+    Ok(Duration::from_millis(u64::try_from(stat.cutime + stat.cstime)? * 10))
 }
 
 /// The first of [`DEV_PORTS`] free ports, above the range that Linux uses for outgoing connections.

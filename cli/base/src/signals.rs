@@ -4,6 +4,8 @@ use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The signals that ask a command to shut down.
@@ -33,8 +35,7 @@ impl ShutdownSignals {
             SignalKind::user_defined2(),
             SignalKind::alarm(),
         ];
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        if !hangup_is_ignored(&status) {
+        if !hangup_is_ignored() {
             kinds.push(SignalKind::hangup());
         }
         ShutdownSignals::install(&kinds)
@@ -62,20 +63,7 @@ pub fn hangups() -> io::Result<Signal> {
     signal(SignalKind::hangup())
 }
 
-/// Returns whether SIGHUP is ignored, given the text of `/proc/self/status`. SIGHUP is bit 0 of the `SigIgn` mask.
-fn hangup_is_ignored(status: &str) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_ignored_sighup() {
-        assert!(hangup_is_ignored("Name:\tweft\nSigIgn:\t0000000000001001\n"));
-        assert!(!hangup_is_ignored("SigIgn:\t0000000000001000\n"));
-        assert!(!hangup_is_ignored(""));
-    }
+/// SIGHUP is bit 0 of the mask.
+fn hangup_is_ignored() -> bool {
+    Stat::from_file("/proc/self/stat").is_ok_and(|stat| stat.sigignore & 1 == 1)
 }

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use procfs_core::FromRead;
+use procfs_core::process::{LimitValue, Limits, Stat, Status};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -75,10 +77,11 @@ impl ProcessMetrics {
     }
 
     fn read(&self, disk: &Arc<dyn Disk>) {
-        if let Some(bytes) = text(disk, "/proc/self/status").as_deref().and_then(resident_bytes) {
-            self.resident_bytes.set(bytes);
+        if let Some(Status { vmrss: Some(kib), .. }) = parse(disk, "/proc/self/status") {
+            self.resident_bytes.set(i64::try_from(kib * 1024).unwrap_or(i64::MAX));
         }
-        if let Some(seconds) = text(disk, "/proc/self/stat").as_deref().and_then(cpu_seconds) {
+        if let Some(Stat { utime, stime, .. }) = parse(disk, "/proc/self/stat") {
+            let seconds = (utime + stime) as f64 / TICKS_PER_SECOND;
             self.cpu_seconds.inc_by((seconds - self.cpu_seconds.get()).max(0.0));
         }
         for (stage, time) in weft_host::stage::spent() {
@@ -89,8 +92,10 @@ impl ProcessMetrics {
             let seconds = self.busiest_task_seconds.get_or_create(&[("task", task)]);
             seconds.inc_by((time.as_secs_f64() - seconds.get()).max(0.0));
         }
-        if let Some(max) = text(disk, "/proc/self/limits").as_deref().and_then(open_files_max) {
-            self.open_files_max.set(max);
+        if let Some(Limits { max_open_files, .. }) = parse(disk, "/proc/self/limits")
+            && let LimitValue::Value(max) = max_open_files.soft_limit
+        {
+            self.open_files_max.set(i64::try_from(max).unwrap_or(i64::MAX));
         }
         let files = disk.list(Path::new("/proc/self/fd"));
         if let Some(count) = files.ok().and_then(|files| i64::try_from(files.len()).ok()) {
@@ -99,47 +104,25 @@ impl ProcessMetrics {
     }
 }
 
-fn text(disk: &Arc<dyn Disk>, path: &str) -> Option<String> {
+fn parse<T: FromRead>(disk: &Arc<dyn Disk>, path: &str) -> Option<T> {
     let file = disk.open(Path::new(path), OpenMode::Read).ok()?;
     let mut buffer = vec![0; FILE_BYTES_MAX];
     let bytes = file.read_at(&mut buffer, 0).ok()?;
-    Some(String::from_utf8_lossy(&buffer[..bytes]).into_owned())
+    T::from_read(&buffer[..bytes]).ok()
 }
 
-/// The line `VmRSS:  1234 kB` of /proc/self/status.
-fn resident_bytes(status: &str) -> Option<i64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: i64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
-    Some(kib * 1024)
-}
-
-/// The soft limit, in the line `Max open files  1024  4096  files` of /proc/self/limits.
-fn open_files_max(limits: &str) -> Option<i64> {
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    line.split_whitespace().next()?.parse().ok()
-}
-
-/// Fields 14 and 15 of /proc/self/stat; field 2 may hold blanks and ends with the last parenthesis.
-fn cpu_seconds(stat: &str) -> Option<f64> {
-    let mut fields = stat[stat.rfind(')')? + 1..].split_whitespace().skip(11);
-    let user: f64 = fields.next()?.parse().ok()?;
-    let system: f64 = fields.next()?.parse().ok()?;
-    Some((user + system) / TICKS_PER_SECOND)
-}
-
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use weft_host::disk::OsDisk;
+
     use super::*;
 
     #[test]
-    fn the_kernels_lines_are_understood() {
-        assert_eq!(resident_bytes("Name:\tweft\nVmRSS:\t    1234 kB\n"), Some(1234 * 1024));
-        assert_eq!(resident_bytes("Name:\tweft\n"), None);
-        let stat = "42 (we ft) x) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20";
-        assert_eq!(cpu_seconds(stat), Some(3.0));
-        assert_eq!(cpu_seconds("42"), None);
-        let limits = "Max processes             7823                 7823                 processes\n\
-                      Max open files            1024                 524288               files\n";
-        assert_eq!((open_files_max(limits), open_files_max("")), (Some(1024), None));
+    fn reads_the_memory_and_the_files_of_this_process() {
+        let metrics = ProcessMetrics::default();
+        let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+        metrics.read(&disk);
+        assert!(metrics.resident_bytes.get() > 1 << 20);
+        assert!((1..=metrics.open_files_max.get()).contains(&metrics.open_files.get()));
     }
 }

@@ -6,6 +6,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use tempfile::TempDir;
 
 use super::stage::{Load, Stage};
@@ -114,14 +116,12 @@ struct ProcessStatus {
 
 impl ProcessStatus {
     fn read(id: u32) -> Option<ProcessStatus> {
-        let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        // The command name, in parentheses, can contain spaces. The state is the first field after it.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let ticks = fields.get(11..15)?.iter().map(|field| field.parse::<u32>().ok()).sum::<Option<u32>>()?;
+        let stat = Stat::from_file(format!("/proc/{id}/stat")).ok()?;
+        let ticks = (stat.utime + stat.stime).checked_add_signed(stat.cutime + stat.cstime)?;
         Some(ProcessStatus {
-            has_exited: fields[0] == "Z",
-            parent: fields[1].parse().ok()?,
-            cpu_time: CLOCK_TICK * ticks,
+            has_exited: stat.state == 'Z',
+            parent: stat.ppid.try_into().ok()?,
+            cpu_time: CLOCK_TICK * u32::try_from(ticks).ok()?,
         })
     }
 }

@@ -1,7 +1,9 @@
 //! Collects the measurements of a local node: its metrics, and the MTU of the kernel's routes to its peers.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
+use procfs_core::FromRead;
+use procfs_core::net::{RouteEntries, RouteEntry};
 use weft_cluster_registry::operate::check::Measures;
 use weft_console::measures::{MetricSample, read, value};
 use weft_sdk::Member;
@@ -40,7 +42,7 @@ pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
 
 /// Returns the smallest MTU, in bytes, of the network interfaces that route to the members.
 fn interface_mtu_min(members: &[Member]) -> Option<f64> {
-    let routes = std::fs::read_to_string("/proc/net/route").ok()?;
+    let RouteEntries(routes) = RouteEntries::from_file("/proc/net/route").ok()?;
     let addresses = members.iter().filter_map(|member| member.peer_address.parse::<SocketAddr>().ok());
     let interfaces = addresses.filter_map(|address| interface(&routes, address.ip()));
     let mtu =
@@ -48,22 +50,14 @@ fn interface_mtu_min(members: &[Member]) -> Option<f64> {
     interfaces.filter_map(mtu).reduce(f64::min)
 }
 
-/// Returns the interface that routes to an address, given the contents of `/proc/net/route`, which covers only IPv4.
-fn interface(routes: &str, to: IpAddr) -> Option<&str> {
+/// Returns the interface that routes to an address. The table covers only IPv4.
+fn interface(routes: &[RouteEntry], to: IpAddr) -> Option<&str> {
     let IpAddr::V4(to) = to else { return None };
     if to.is_loopback() {
         return None;
     }
-    // The file prints addresses as hex integers in native byte order.
-    let number =
-        |text: &str| u32::from_str_radix(text, 16).ok().map(|raw| u32::from(Ipv4Addr::from(raw.to_ne_bytes())));
-    let leads = routes.lines().skip(1).filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let network = number(fields.get(1)?)?;
-        let mask = number(fields.get(7)?)?;
-        (u32::from(to) & mask == network).then_some((mask, fields[0]))
-    });
-    leads.max_by_key(|(mask, _)| *mask).map(|(_, name)| name)
+    let matching = routes.iter().filter(|route| to & route.mask == route.destination);
+    matching.max_by_key(|route| route.mask).map(|route| route.iface.as_str())
 }
 
 #[cfg(test)]
@@ -76,10 +70,11 @@ mod tests {
 
     #[test]
     fn selects_most_specific_route() {
-        let to = |address: [u8; 4]| interface(ROUTES, IpAddr::from(address));
+        let RouteEntries(routes) = RouteEntries::from_read(ROUTES.as_bytes()).unwrap();
+        let to = |address: [u8; 4]| interface(&routes, IpAddr::from(address));
         // `ROUTES` has 10.1.0.0/24 in little-endian order, as on all supported machines.
         assert_eq!([to([10, 1, 0, 7]), to([10, 2, 0, 7]), to([127, 0, 0, 1])], [Some("wg0"), Some("eth0"), None]);
-        assert_eq!(interface("", IpAddr::from([10, 1, 0, 7])), None);
+        assert_eq!(interface(&[], IpAddr::from([10, 1, 0, 7])), None);
     }
 
     #[test]

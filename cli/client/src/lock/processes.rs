@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 use std::{env, fs, io};
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 /// Shells report a command that a signal ended with this status plus the signal's number.
 const SIGNALLED: i32 = 128;
@@ -29,7 +31,7 @@ pub(super) fn this_program() -> io::Result<Command> {
 /// Makes this process the parent of every descendant whose own parent exits.
 pub(super) fn adopt_orphans() -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+    rustix::process::set_child_subreaper(Some(getpid()))?;
     Ok(())
 }
 
@@ -44,13 +46,11 @@ pub(super) fn die_with_parent() -> io::Result<()> {
 pub(super) fn children() -> BTreeSet<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    ids.filter(|id| parent_of(*id) == Some(std::process::id())).collect()
+    ids.filter(|id| parent_of(*id) == Some(getpid().as_raw_pid())).collect()
 }
 
-fn parent_of(id: i32) -> Option<u32> {
-    let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
-    // The format is `ID (NAME) STATE PARENT`, and the name can have any bytes.
-    String::from_utf8_lossy(&stat).rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+fn parent_of(id: i32) -> Option<i32> {
+    Some(Stat::from_file(format!("/proc/{id}/stat")).ok()?.ppid)
 }
 
 /// Kills all children except `spared`, and then the orphans that they leave. Blocks until they have exited.

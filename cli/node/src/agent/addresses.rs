@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use nix::ifaddrs::getifaddrs;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
@@ -22,11 +23,11 @@ const LISTENERS_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn of_workload(listen: IpAddr, own: Option<IpAddr>) -> Vec<IpAddr> {
     let mut found = vec![listen];
     if listen.is_unspecified() {
-        // Only Linux has these tables.
-        let read = |table| fs::read_to_string(table).unwrap_or_default();
         found.extend(own);
-        found.extend(parse_ipv4(&read("/proc/net/fib_trie")));
-        found.extend(read("/proc/net/if_inet6").lines().filter_map(parse_ipv6));
+        let interfaces = getifaddrs().into_iter().flatten();
+        found.extend(interfaces.filter_map(|interface| Some(IpAddr::V4(interface.address?.as_sockaddr_in()?.ip()))));
+        // `getifaddrs` does not show which IPv6 addresses are short-lived. Only Linux has this table.
+        found.extend(fs::read_to_string("/proc/net/if_inet6").unwrap_or_default().lines().filter_map(parse_ipv6));
     }
 
     let mut ips = Vec::new();
@@ -173,20 +174,6 @@ fn metadata(ips: &[IpAddr], port: u16, others: &[(String, String)]) -> Option<(S
     Some(entry)
 }
 
-/// Parses the routing tables, in which a row such as `|-- 10.0.0.7` is followed by its routes.
-fn parse_ipv4(tables: &str) -> Vec<IpAddr> {
-    let mut ips = Vec::new();
-    let mut leaf: Option<IpAddr> = None;
-    for row in tables.lines().map(str::trim) {
-        match row.strip_prefix("|-- ") {
-            Some(ip) => leaf = ip.parse().ok(),
-            None if row == "/32 host LOCAL" => ips.extend(leaf),
-            None => {}
-        }
-    }
-    ips
-}
-
 /// Parses a row with an address, its interface's index, its prefix length, its scope and its flags, all in hex.
 fn parse_ipv6(row: &str) -> Option<IpAddr> {
     let columns: Vec<&str> = row.split_whitespace().collect();
@@ -206,11 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_the_lasting_addresses_of_both_families() {
-        let tables = "Local:\n +-- 10.0.0.0/24 2 0 2\n  |-- 10.0.0.0\n   /24 link UNICAST\n  |-- 10.0.0.7\n   /32 host LOCAL\n  \
-                      |-- 10.0.0.255\n   /32 link BROADCAST\n";
-        assert_eq!(parse_ipv4(tables), [ip("10.0.0.7")]);
-
+    fn finds_the_lasting_ipv6_addresses() {
         for (row, expected) in [
             ("fd000000000000000000000000000007 02 40 00 80 eth0", Some(ip("fd00::7"))),
             ("fd000000000000000000000000000008 02 40 00 01 eth0", None),

@@ -9,6 +9,8 @@ mod listening_ports;
 mod notifications;
 mod pod;
 mod rules;
+#[cfg(target_os = "linux")]
+mod sock_diag;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
