@@ -18,6 +18,7 @@ use super::endpoints;
 use super::labels::{PodLabels, add_labels};
 use super::membership::{EndpointSummary, is_member};
 use super::offer::{ServiceOffer, excludes_agents};
+use super::port_names::{PortNames, is_numbered};
 use super::settings::AnnotatedSettings;
 use super::tenancy::Tenancy;
 use crate::objects::{EndpointSlice, PREFIX, Service, text};
@@ -104,6 +105,7 @@ impl DesiredState {
         }
         let declarations = tenancy.registered.services_all().flat_map(|service| &service.record().declaration);
         let members: BTreeSet<&String> = declarations.filter(|it| is_member(it)).flat_map(|it| &it.origins).collect();
+        let mut port_names = PortNames::by_origin(tenancy.registered);
 
         let mut wanted = DesiredState::default();
         let mut offers = Vec::new();
@@ -118,7 +120,7 @@ impl DesiredState {
                 continue;
             }
             let source = Source { service, slices, has_agents };
-            match ServiceOffer::of(service, has_agents) {
+            match ServiceOffer::of(service, has_agents, &port_names.remove(origin.as_str()).unwrap_or_default()) {
                 Ok(own) => offers.extend(own.into_iter().map(|offer| (offer, source))),
                 Err(fault) => drop(wanted.faults.insert(origin, fault)),
             }
@@ -164,6 +166,7 @@ impl DesiredState {
         let tenancy = context.tenancy;
         let namespace = source.namespace();
         if let Some(port) = offer.implicit_port
+            && !is_numbered(&offer.names[0])
             && self.services.contains_key(&(namespace.to_owned(), offer.names[0].clone()))
         {
             offer.names[0] = format!("{}.{port}", offer.names[0]);

@@ -8,6 +8,7 @@ mod endpoints;
 mod labels;
 mod membership;
 mod offer;
+mod port_names;
 mod settings;
 mod tenancy;
 mod unreachable;

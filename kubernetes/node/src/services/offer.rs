@@ -9,6 +9,7 @@ use weft_declarative::{ServiceConfig, nearest_key};
 use weft_proto::internal::v1::PutInstance;
 
 use super::desired::ORIGIN;
+use super::port_names::{PortNames, is_numbered};
 use super::settings::{AnnotatedSettings, is_setting, setting_names};
 use crate::objects::{PREFIX, Service, ServicePort, is_tcp, text};
 
@@ -42,7 +43,11 @@ impl<'a> ServiceOffer<'a> {
     ///
     /// # Errors
     /// Names the invalid annotation and its valid values. Errors in settings are left to [`Self::settings`].
-    pub(super) fn of(service: &'a Service, has_agents: bool) -> Result<Vec<ServiceOffer<'a>>, String> {
+    pub(super) fn of(
+        service: &'a Service,
+        has_agents: bool,
+        registered: &PortNames<'_>,
+    ) -> Result<Vec<ServiceOffer<'a>>, String> {
         let metadata = &service.metadata;
         let annotations: BTreeMap<&str, &str> = metadata
             .annotations
@@ -110,12 +115,16 @@ impl<'a> ServiceOffer<'a> {
         let unnamed =
             Vec::from_iter(ports.iter().filter(|port| has_agents && is_tcp(&port.protocol) && !is_named(port)));
         let is_sticky = service.spec.as_ref().is_some_and(|spec| text(&spec.session_affinity) == "ClientIP");
-        for port in unnamed {
-            let prefix = if is_sticky { names::TCP } else { protocol_prefix(port) };
-            offers
-                .push(ServiceOffer { implicit_port: Some(port.port), ..offer(vec![format!("{prefix}{name}")], port) });
+        let prefix_of = |port: &ServicePort| if is_sticky { names::TCP } else { protocol_prefix(port) };
+        for port in &unnamed {
+            let prefix = prefix_of(port);
+            let is_alone = unnamed.iter().filter(|other| prefix_of(other) == prefix).count() == 1;
+            let chosen = registered.choose(prefix, name, port, is_alone);
+            offers.push(ServiceOffer { implicit_port: Some(port.port), ..offer(vec![chosen], port) });
         }
 
+        // The first offer gets the routes, which a new port must not take over either.
+        offers.sort_by_key(|offer| offer.implicit_port.is_some() && is_numbered(&offer.names[0]));
         if let Some(first) = offers.first_mut() {
             first.instance.grpc_services = routes(&first.names, value("host"), value("path"))?;
             value("check").clone_into(&mut first.instance.check);

@@ -247,6 +247,41 @@ fn a_renamed_port_keeps_its_old_service_until_the_new_one_has_instances() {
 }
 
 #[test]
+fn no_edit_of_a_service_moves_a_name_to_another_port() {
+    // Each version of the Service lists its ports as NAME:NUMBER.
+    for (versions, expected) in [
+        ("data:80", "tcp:cart"),
+        ("admin:90 data:80", "tcp:cart.90 tcp:cart.80"),
+        ("http-admin:90 http:80 data:70", "http:cart.90 http:cart tcp:cart"),
+        ("data:80, admin:90 data:80", "tcp:cart.90 tcp:cart"),
+        ("data:80, admin:90 data:80, admin:90", "tcp:cart.90"),
+        ("data:80, admin:90", "tcp:cart.90"),
+        ("data:80, http:80, admin:90 http:80", "tcp:cart.90 http:cart"),
+        ("http:80, http:90 http-old:80", "http:cart.90 http:cart"),
+        ("http:80 data:90, data:80 http:90", "tcp:cart.80 http:cart.90"),
+    ] {
+        let mut shop = Shop::new();
+        shop.start_announced(1, true);
+        let mut numbers = Vec::new();
+        for version in versions.split(", ") {
+            let ports = version.split(' ').map(|port| port.split_once(':').expect("a port"));
+            let ports: Vec<(&str, u16)> = ports.map(|(name, port)| (name, port.parse().expect("a number"))).collect();
+            numbers = ports.iter().map(|(_, port)| *port).collect();
+            let ports = Value::from_iter(ports.iter().map(|(name, port)| json!({"name": name, "port": port})));
+            let endpoint = json!({"addresses": ["10.1.0.1"], "targetRef": {"kind": "Pod", "name": "p1"}});
+            let mut slice = EndpointSlice::clone(&slice("cart", "IPv4", json!([endpoint])));
+            slice.ports = serde_json::from_value(ports.clone()).expect("ports");
+            shop.slices = vec![Arc::new(slice)];
+            shop.services = vec![service("cart", json!({}), ports)];
+            assert!((0..5).any(|_| shop.reconcile() == 0), "{versions}: the registry keeps changing");
+        }
+
+        let services = numbers.iter().filter_map(|port| shop.state.service_at("shop", &format!("cart:{port}")));
+        assert_eq!(Vec::from_iter(services.map(|it| &*it.record().name)).join(" "), expected, "{versions}");
+    }
+}
+
+#[test]
 fn annotations_and_the_services_own_settings_decide_its_names() {
     let names = |annotations: Value, spec: Value| {
         let mut shop = Shop::new();
