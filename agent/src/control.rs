@@ -106,7 +106,7 @@ pub(crate) enum Decision {
 /// The reason why an agent is not announced. A retry is safe.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AnnounceError {
-    #[error("no node of a cluster at feature level 6 responds")]
+    #[error("no node responds")]
     NoNode,
     #[error("{0}")]
     Unavailable(String),

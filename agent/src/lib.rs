@@ -251,7 +251,6 @@ impl Agent {
                 closes_destinations: self.platform.closes_destinations,
                 mesh_addresses,
                 reached: Default::default(),
-                started_at: tokio::time::Instant::now(),
             });
         if let Some(closed) = self.platform.closed_sockets.take() {
             let reporting = bypasses::report_periodically(self.bypass_scope(), closed, router.clone());

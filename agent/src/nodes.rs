@@ -50,8 +50,6 @@ pub(crate) struct NodeDialer {
     pub(crate) name_aliases: NameAliases,
     /// Set while no node can tell whether an address is an alias, so that connections out of the mesh do not each wait for them.
     pub(crate) is_cut_off: AtomicBool,
-    /// Set once a node has rejected this agent, or the agent a node's certificate.
-    pub(crate) was_rejected: AtomicBool,
     pub(crate) active: ActiveNodes,
     /// The fields that all requests share.
     template: TunnelRequest,
@@ -116,7 +114,6 @@ impl NodeDialer {
             destinations: Mutex::default(),
             name_aliases: NameAliases::default(),
             is_cut_off: AtomicBool::new(false),
-            was_rejected: AtomicBool::new(false),
             active: ActiveNodes::default(),
             template: TunnelRequest {
                 namespace: agent.namespace.clone(),
@@ -238,11 +235,7 @@ impl NodeDialer {
         address: &str,
         request: &TunnelRequest,
     ) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
-        let result = self.request(address, request).await;
-        if is_rejection(&result) {
-            self.was_rejected.store(true, Ordering::Relaxed);
-        }
-        let result = match result {
+        let result = match self.request(address, request).await {
             Ok((io, response)) if response.error.is_none() => Ok((io, response)),
             Ok((_, response)) => Err(match TunnelError::of(response).expect("it has an error") {
                 TunnelError::NodeFailed(reason) => TunnelError::NodeFailed(format!("{address}: {reason}")),
@@ -367,18 +360,6 @@ impl NodeDialer {
         self.nodes.lock().members = cluster.zones;
         self.node_cas.send_replace(cluster.node_cas.iter().map(|ca| ca.to_vec().into()).collect());
         Ok(())
-    }
-}
-
-/// Returns whether a request has failed because of the agent's settings or permissions.
-fn is_rejection(result: &io::Result<(Box<dyn Io>, TunnelResponse)>) -> bool {
-    use weft_sdk::ErrorCode::{FailedPrecondition, PermissionDenied, Unauthenticated};
-    match result {
-        Ok((_, response)) => response
-            .error
-            .as_ref()
-            .is_some_and(|it| matches!(it.code(), FailedPrecondition | PermissionDenied | Unauthenticated)),
-        Err(error) => error.kind() == io::ErrorKind::InvalidData,
     }
 }
 

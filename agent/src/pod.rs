@@ -64,6 +64,7 @@ pub(crate) async fn announce_periodically(
     // The node connects back at once.
     inbound.ready().await;
     let mut pause = Duration::ZERO;
+    let mut logged = None;
     loop {
         agent.listening_ports = listening_ports.borrow_and_update().iter().copied().map(u32::from).collect();
         let result = control.announce(&agent).await;
@@ -74,20 +75,21 @@ pub(crate) async fn announce_periodically(
             Err(AnnounceError::NoNode | AnnounceError::Unavailable(_)) => RETRY_INTERVAL,
         };
 
-        let failure = result.err().map(|error| error.to_string());
-        let previous = statuses.borrow().clone();
+        let failure = result.as_ref().err().map(ToString::to_string);
         match &failure {
-            None if !previous.is_announced => tracing::info!("announced the pod's agent"),
-            Some(error) if failure != previous.failure => {
-                tracing::warn!(error, "cannot announce the pod's agent; retrying");
-            }
+            None if !statuses.borrow().is_announced => tracing::info!("announced the pod's agent"),
+            Some(error) if failure != logged => tracing::warn!(error, "cannot announce the pod's agent; retrying"),
             _ => {}
         }
+        logged.clone_from(&failure);
 
-        statuses.send_modify(|status| {
-            status.is_announced |= failure.is_none();
-            status.failure = failure;
-        });
+        // The pod's start depends on whether a node has responded.
+        if !matches!(result, Err(AnnounceError::NoNode)) {
+            statuses.send_modify(|status| {
+                status.is_announced |= failure.is_none();
+                status.failure = failure;
+            });
+        }
         tokio::select! {
             biased;
             Ok(()) = listening_ports.changed() => {}

@@ -19,8 +19,10 @@ use crate::services::{MeshConnection, ServiceDialer};
 const LOOKUP_TTL: Duration = Duration::from_secs(5);
 /// The maximum number of addresses that are remembered as belonging to the mesh.
 const REACHED_MAX: usize = 4_096;
-/// How long a new agent waits for a node before it assumes an outage. A new host's network may not be ready at once.
+/// How long a connection waits for a new agent's first node. A new host's network may not be ready at once.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(5);
+/// Lookups must work before the first contact, for example those of a local resolver that the agent itself uses.
+const DNS_PORT: u16 = 53;
 /// How long a connection that was accepted waits for a server that is down.
 const START_WAIT: Duration = Duration::from_secs(1);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -35,7 +37,6 @@ pub(crate) struct CaptureRouter {
     pub(crate) mesh_addresses: Arc<MeshAddresses>,
     /// The addresses that led to a service when they were last dialled. The nodes do not list all of an instance's addresses.
     pub(crate) reached: Mutex<BTreeSet<SocketAddr>>,
-    pub(crate) started_at: Instant,
 }
 
 /// One of Weft's own ports.
@@ -50,22 +51,14 @@ impl CaptureRouter {
         self.rules.as_ref().map_or(RulesState::Fixed, |rules| rules.state())
     }
 
-    /// Waits until a node has described the cluster.
-    ///
-    /// In an outage it succeeds without that, unless the rules show that an earlier agent knew more. Wrong settings are no outage.
+    /// Fails unless a node has described the cluster. Until then the agent cannot tell a member of the mesh from an outsider.
     async fn await_description(&self) -> Result<(), TunnelError> {
         let nodes = &self.services.nodes;
+        let deadline = Instant::now() + FIRST_CONTACT_WAIT;
         while nodes.destinations.lock().own_ports.is_empty() {
-            let may_be_outage =
-                || self.rules_state() == RulesState::Unloaded && !nodes.was_rejected.load(Ordering::Relaxed);
-            if may_be_outage()
-                && nodes.is_cut_off.load(Ordering::Relaxed)
-                && self.started_at.elapsed() >= FIRST_CONTACT_WAIT
-            {
-                break;
-            }
             match nodes.refresh().await {
-                Err(TunnelError::NodeFailed(error)) if may_be_outage() => nodes.mark_cut_off(&error),
+                Err(TunnelError::NodeFailed(_))
+                    if self.rules_state() == RulesState::Unloaded && Instant::now() < deadline => {}
                 result => return result,
             }
             sleep(RETRY_INTERVAL).await;
@@ -75,7 +68,9 @@ impl CaptureRouter {
 
     /// Returns the port of Weft at `address`, if there is one.
     pub(crate) async fn own_port(&self, address: SocketAddr) -> Result<Option<OwnPort>, TunnelError> {
-        if let Err(error) = self.await_description().await {
+        if address.port() != DNS_PORT
+            && let Err(error) = self.await_description().await
+        {
             if let Some(rules) = &self.rules {
                 rules.refuse_if_failing(address, self.services.request_to(address).await).await;
             }

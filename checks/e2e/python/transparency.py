@@ -453,12 +453,12 @@ def a_successor_takes_over_while_old_connections_go_on(mesh):
     assert ask(ip("db"), b"echo") == b"echo"
 
 
-def a_first_agent_lets_connections_out_in_an_outage_but_not_with_wrong_settings(_):
-    for flags, leaves in (f"--server {site.urls(['n0']).replace('7400', '7499')}", True), ("--tls-ca cluster/ca.pem", False):
+def a_first_agent_lets_no_connection_out_before_a_node_has_responded(_):
+    for flags in f"--server {site.urls(['n0']).replace('7400', '7499')}", "--tls-ca cluster/ca.pem":
         site.install_rules("standby", "--capture 7411")
         agent = site.start_agent("standby", "workload", f"--capture 7411 {flags}")
         until(lambda: "7411" in run("standby", "ss -ltn"))
-        assert reaches("standby", "outside", PORT) == leaves, flags
+        assert not reaches("standby", "outside", PORT), flags
         stop(agent)
 
 
@@ -493,7 +493,7 @@ CASES = [
     bypasses_are_reported_in_both_directions,
     pgbench_survives_a_rolling_restart_and_a_minute_without_nodes,
     a_successor_takes_over_while_old_connections_go_on,
-    a_first_agent_lets_connections_out_in_an_outage_but_not_with_wrong_settings,
+    a_first_agent_lets_no_connection_out_before_a_node_has_responded,
     strict_rules_close_all_other_ports_and_destinations,
 ]
 

@@ -41,13 +41,17 @@ const CALLS_WAIT: Duration = Duration::from_secs(5);
 /// The longest time by which the agent delays an application's SIGTERM.
 pub const STOP_DELAY_SECONDS_MAX: u64 = DEREGISTRATION_WAIT.as_secs() + CALLS_WAIT.as_secs();
 
-/// How long the application's start waits for the agent's first announcement.
+/// How long the start of an agent that knows the mesh's addresses waits for its first announcement.
 const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// How a pod's ports become instances.
 pub enum Membership {
     /// Service discovery registers them.
-    Discovered(watch::Receiver<PodStatus>),
+    Discovered {
+        status: watch::Receiver<PodStatus>,
+        /// Whether the application's connections fail until a node has responded, as they do in a new pod.
+        needs_node: bool,
+    },
     /// The agent registers them, and sets this value while they are registered.
     Registered(watch::Receiver<bool>),
 }
@@ -180,13 +184,15 @@ impl PodLifecycle {
     /// Anyone can reach this port, so nothing of a request is passed to the application, and only its status is returned.
     async fn handle(&self, path: &str, from: IpAddr) -> Result<()> {
         match (path.trim_start_matches('/'), &self.membership) {
-            ("started", Membership::Discovered(status)) => {
-                // A pod that gets ready before it is announced would get plaintext. An outage of Weft must not keep it from starting.
-                let has_tried = status.borrow().is_announced || status.borrow().failure.is_some();
-                ensure!(has_tried || self.started_at.elapsed() >= ANNOUNCEMENT_WAIT, "the agent is contacting a node");
+            ("started", Membership::Discovered { status, needs_node }) => {
+                // A pod that gets ready before it is announced would get plaintext.
+                let has_response = status.borrow().is_announced || status.borrow().failure.is_some();
+                // An agent that restarts in an outage of Weft must not keep its running pod from being ready.
+                let has_waited = !needs_node && self.started_at.elapsed() >= ANNOUNCEMENT_WAIT;
+                ensure!(has_response || has_waited, "no node has responded; see the agent's log");
             }
             ("started", Membership::Registered(_)) => {}
-            ("ready", Membership::Discovered(status)) => {
+            ("ready", Membership::Discovered { status, .. }) => {
                 let PodStatus { is_announced, failure, .. } = status.borrow().clone();
                 ensure!(
                     is_announced,
@@ -203,7 +209,7 @@ impl PodLifecycle {
                 ensure!(from == self.ip, "only the pod itself can deregister");
                 self.update(|state| state.is_terminating = true);
             }
-            ("drained", Membership::Discovered(status)) => {
+            ("drained", Membership::Discovered { status, .. }) => {
                 let has_served = status.borrow().has_served;
                 if has_served {
                     sleep(CALLS_WAIT).await;
@@ -254,12 +260,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_outage_delays_the_start_but_only_an_announced_agent_is_ready() {
+    async fn a_new_pod_starts_once_a_node_responds_and_is_ready_once_it_is_announced() {
         let ip = IpAddr::from([192, 0, 2, 1]);
         let status = watch::Sender::new(PodStatus::default());
-        let pod = PodLifecycle::new(ip, &[], Membership::Discovered(status.subscribe())).unwrap();
-        pod.handle("/started", ip).await.unwrap_err();
+        let [pod, restarted] = [true, false].map(|needs_node| {
+            PodLifecycle::new(ip, &[], Membership::Discovered { status: status.subscribe(), needs_node }).unwrap()
+        });
+        restarted.handle("/started", ip).await.unwrap_err();
         sleep(ANNOUNCEMENT_WAIT).await;
+        restarted.handle("/started", ip).await.unwrap();
+        pod.handle("/started", ip).await.unwrap_err();
+
+        status.send_modify(|status| status.failure = Some("nodes cannot reach the pod".into()));
         pod.handle("/started", ip).await.unwrap();
         pod.handle("/ready", ip).await.unwrap_err();
 

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use weft_agent::{Agent, Pod, StrictPorts};
+use weft_agent::{Agent, Pod, RulesState, StrictPorts};
 use weft_cli_base::args::{self, PodFlags};
 use weft_cli_base::failure::Failure;
 use weft_host::{Host, Tasks};
@@ -29,8 +29,9 @@ pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failu
 pub(super) async fn attach(agent: &mut Agent, flags: &PodFlags, host: &Arc<dyn Host>) -> Result<(), Failure> {
     let Some(ip) = flags.pod_ip else { return Ok(()) };
     let registered = watch::Sender::new(false);
+    let needs_node = agent.platform.rules.as_ref().is_some_and(|rules| rules.state() == RulesState::Unloaded);
     let membership = match &agent.pod {
-        Some(pod) => Membership::Discovered(pod.status.subscribe()),
+        Some(pod) => Membership::Discovered { status: pod.status.subscribe(), needs_node },
         None => Membership::Registered(registered.subscribe()),
     };
     let pod = PodLifecycle::new(ip, &flags.probes, membership);

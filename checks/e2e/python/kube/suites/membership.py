@@ -505,7 +505,7 @@ def calls_to_a_cluster_ip_need_no_dns() -> None:
             run("nft delete table ip dns")
 
 
-def a_pod_starts_while_weft_is_down() -> None:
+def a_new_pod_waits_while_weft_is_down() -> None:
     clear()
     deploy(server("outside", "false"), service("outside"))
     # No webhook responds in the outage, so the pod is admitted before it.
@@ -515,9 +515,9 @@ def a_pod_starts_while_weft_is_down() -> None:
     try:
         until(lambda: not get("pods -n bus --selector statefulset.kubernetes.io/pod-name")["items"], 180)
         run("""kubectl patch pod late -n back --type merge --patch '{"spec": {"schedulingGates": null}}'""")
-        run("kubectl wait pod/late -n back --for condition=Ready --timeout 60s")
-        assert run("kubectl exec late -n back -c app -- curl -s --max-time 3 -d . outside").startswith("outside-")
-        until(lambda: post("late.back").startswith("late "), 20)
+        until(lambda: "no node responds" in attempt("kubectl logs late -n back -c weft-agent").stdout)
+        time.sleep(8)
+        assert "waiting" in get("pod late -n back")["status"]["containerStatuses"][0]["state"], "the application has started"
         assert post("outside.back").startswith("outside-")
     finally:
         run("kubectl scale statefulset weft -n bus --replicas 3")
@@ -541,5 +541,5 @@ CASES = [
     relayed_hooks_and_probes_fail_as_they_do_without_an_agent,
     pods_of_release_5_serve_until_a_rollout_replaces_them,
     calls_to_a_cluster_ip_need_no_dns,
-    a_pod_starts_while_weft_is_down,
+    a_new_pod_waits_while_weft_is_down,
 ]
