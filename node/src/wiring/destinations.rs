@@ -48,6 +48,21 @@ impl TunnelDestination {
         dialled.filter(|instance| instance.healthy || instance.is_busy)
     }
 
+    /// Returns whether a pod has dialled an address at which Kubernetes offers an open port.
+    pub(super) fn can_be_dialled_directly(&self, view: &ClusterView, caller: &Caller, request: &TunnelRequest) -> bool {
+        let record = self.service.record();
+        let is_cluster_ip = record.declaration.iter().any(|it| it.aliases.contains(&request.destination));
+        if !request.serves_pod
+            || request.destination.parse::<SocketAddr>().is_err()
+            || !(is_cluster_ip || self.instance.is_some())
+        {
+            return false;
+        }
+        let caller = Caller { dialled_instance: self.instance.clone(), ..caller.clone() };
+        access::needs_no_role(view, &caller, Resource::Service(&record.namespace, &record.name))
+            || self.candidates(view).all(|instance| !instance.tls)
+    }
+
     /// Returns the pod that the caller reached last, if it still serves a Kubernetes Service with session affinity. Hashing alone would
     /// move some callers to each new pod.
     pub(super) fn affine_pod(&self, view: &ClusterView, request: &TunnelRequest) -> Option<Arc<str>> {

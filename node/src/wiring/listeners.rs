@@ -74,6 +74,7 @@ pub(super) fn open(
             dialer: planes.dialer.clone(),
             discovery: config.kubernetes.clone(),
         },
+        network_policies: planes.network_policies.clone(),
         ca_file: config.tls.ca.clone(),
         own_ports,
         view: peers.view.clone(),

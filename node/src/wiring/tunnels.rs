@@ -18,7 +18,7 @@ use weft_cluster_routing::route;
 use weft_frontend_kafka::KafkaListener;
 use weft_frontend_thrift::{ThriftListener, ThriftTunnel};
 use weft_host::{BoxFuture, Host};
-use weft_kubernetes_node::Announcements;
+use weft_kubernetes_node::{Announcements, NetworkPolicies};
 use weft_listener::{RequestsTarget, TcpCall, TcpFallback, TunnelBackend, TunnelRejection, TunnelTarget};
 use weft_mesh::{CallProxy, Http1Pool, TcpCaller, TcpConnection, TcpPath};
 use weft_proto::v1::{Error, ErrorCode};
@@ -34,6 +34,7 @@ pub(super) struct MeshTunnels {
     pub(super) host: Arc<dyn Host>,
     pub(super) addresses: AddressVerifier,
     pub(super) announcements: Announcements,
+    pub(super) network_policies: Option<Arc<NetworkPolicies>>,
     /// `tls.ca`. It is read for each request, so that agents follow a rotation.
     pub(super) ca_file: PathBuf,
     pub(super) own_ports: BTreeMap<u32, String>,
@@ -73,6 +74,19 @@ impl MeshTunnels {
         caller: &Caller,
         request: &TunnelRequest,
     ) -> Result<TunnelDestination, Error> {
+        let found = self.find_registered(caller, request).await?;
+        if let Some(policies) = &self.network_policies {
+            let view = self.calls.view().clone();
+            if found.can_be_dialled_directly(&view, caller, request)
+                && policies.leaves_to_plugin(caller, found.service.record(), found.candidates(&view))
+            {
+                return Err(route::unknown_alias("service", &request.namespace, &request.destination));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn find_registered(&self, caller: &Caller, request: &TunnelRequest) -> Result<TunnelDestination, Error> {
         let view = self.calls.view().clone();
         if let Some(found) = destinations::find(&view, &self.addresses, caller, request).await? {
             return Ok(found);

@@ -11,7 +11,7 @@ use weft_proto::v1::{Error, ErrorCode};
 use weft_tunnel::AGENT_DOMAIN;
 
 use super::inventory::Inventory;
-use super::rules::{Connection, Direction, Party, Truth};
+use super::rules::{Connection, Direction, IpBlocks, Party, Truth};
 
 /// Returns whether policies apply to any of a caller's calls.
 pub(super) fn covers(caller: &Caller) -> bool {
@@ -23,6 +23,12 @@ fn account_namespace(caller: &Caller) -> Option<&str> {
     Some(caller.principal.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')?.0)
 }
 
+/// Returns the reason for leaving a connection to the network plugin: the mesh can carry it to no instance, but the plugin might.
+pub(super) fn reason_to_bypass<'a>(calls: impl Iterator<Item = Call<'a>>, inventory: &'a Inventory) -> Option<String> {
+    let denials: Vec<Denial> = calls.map(|call| call.check(inventory).err()).collect::<Option<_>>()?;
+    denials.into_iter().find(|denial| denial.depends_on_plugin).map(|denial| denial.error.message)
+}
+
 /// A call from a caller that [`covers`] accepts.
 #[derive(Clone, Copy)]
 pub(super) struct Call<'a> {
@@ -32,10 +38,17 @@ pub(super) struct Call<'a> {
     pub(super) instance: Option<&'a InstanceRecord>,
 }
 
+/// The reason why the mesh does not carry a call.
+pub(super) struct Denial {
+    pub(super) error: Error,
+    /// Whether only an `ipBlock` admits a pod, so that some network plugins would allow the connection.
+    pub(super) depends_on_plugin: bool,
+}
+
 impl<'a> Call<'a> {
     /// # Errors
     /// `PERMISSION_DENIED` if a policy excludes the call, and `NOT_READY` if that depends on a fact that this node lacks.
-    pub(super) fn check(self, inventory: &'a Inventory) -> Result<(), Error> {
+    pub(super) fn check(self, inventory: &'a Inventory) -> Result<(), Denial> {
         // Without any agent, a policy that admits the nodes to the application's port has chosen to admit their clients.
         if !self.caller.has_agent && !self.server_has_agent() {
             return Ok(());
@@ -50,15 +63,22 @@ impl<'a> Call<'a> {
         }
     }
 
-    fn check_at(self, inventory: &'a Inventory, server_ip: Option<IpAddr>) -> Result<(), Error> {
+    fn check_at(self, inventory: &'a Inventory, server_ip: Option<IpAddr>) -> Result<(), Denial> {
         let to = self.server(inventory, server_ip.map(|ip| ip.to_canonical()));
         let connection = Connection { from: self.client(inventory, to.ip), to, port: self.port(to) };
-        let egress = (connection.is_allowed(Direction::Egress), Direction::Egress);
-        let ingress = (connection.is_allowed(Direction::Ingress), Direction::Ingress);
-        let (is_allowed, direction) = egress.min(ingress);
-        let (Truth::No | Truth::Unknown, Some(pod)) = (is_allowed, connection.parties(direction).0.pod) else {
-            return Ok(());
+        let decide = |blocks| {
+            let [egress, ingress] =
+                [Direction::Egress, Direction::Ingress].map(|it| (connection.is_allowed(it, blocks), it));
+            egress.min(ingress)
         };
+        let by_selectors = decide(IpBlocks::SkipPods);
+        if by_selectors.0 == Truth::Yes {
+            return Ok(());
+        }
+        let with_blocks = decide(IpBlocks::MatchPods);
+        let depends_on_plugin = with_blocks.0 == Truth::Yes;
+        let (is_allowed, direction) = if depends_on_plugin { by_selectors } else { with_blocks };
+        let Some(pod) = connection.parties(direction).0.pod else { return Ok(()) };
 
         let client = match bound_pod(self.caller) {
             Some((namespace, name)) => format!("pod {namespace}/{name}"),
@@ -68,15 +88,24 @@ impl<'a> Call<'a> {
         let route = format!("{direction} from {client} to {} on {port}", describe(to));
         let namespace = pod.namespace;
         if is_allowed == Truth::No {
-            let policies = pod.isolating_policies(direction).join(", ");
-            let message = format!("the NetworkPolicies of namespace {namespace} ({policies}) do not allow {route}");
-            return Err(error(ErrorCode::PermissionDenied, message));
+            let subject = format!(
+                "the NetworkPolicies of namespace {namespace} ({})",
+                pod.isolating_policies(direction).join(", ")
+            );
+            let message = match depends_on_plugin {
+                true => format!(
+                    "{subject} allow {route} only by an ipBlock, which some network plugins do not apply to pods: add a \
+                     podSelector or a namespaceSelector"
+                ),
+                false => format!("{subject} do not allow {route}"),
+            };
+            return Err(Denial { error: error(ErrorCode::PermissionDenied, message), depends_on_plugin });
         }
         let message = format!(
             "this node has not read enough from Kubernetes to tell whether the NetworkPolicies of namespace {namespace} allow \
              {route}: see `weft check`, and kubernetes.namespaces"
         );
-        Err(error(ErrorCode::NotReady, message))
+        Err(Denial { error: error(ErrorCode::NotReady, message), depends_on_plugin: false })
     }
 
     /// A token's pod is preferred to the address, which Kubernetes publishes late and a load balancer hides.

@@ -1,4 +1,4 @@
-//! The calls that this node has recently rejected, for its log and for `weft check`.
+//! The calls that this node has recently rejected or left to the network plugin, for its log and for `weft check`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,13 @@ const RETENTION: Duration = Duration::from_secs(300);
 /// Maximum number of different reasons. Further ones appear only in the metric and the audit log.
 const REASONS_MAX: usize = 64;
 
+pub(super) const REJECTED: &str = "rejected";
+pub(super) const BYPASSED: &str = "left unencrypted";
+
 #[derive(Default)]
 pub(super) struct RecentDenials {
-    /// By the error's message.
-    reasons: BTreeMap<String, Tally>,
+    /// By the outcome and the error's message.
+    reasons: BTreeMap<(&'static str, String), Tally>,
 }
 
 struct Tally {
@@ -26,22 +29,23 @@ struct Tally {
 
 impl RecentDenials {
     /// Counts a denial, and logs it if its reason is new.
-    pub(super) fn record(&mut self, reason: &str, now: Instant) {
+    pub(super) fn record(&mut self, outcome: &'static str, reason: &str, now: Instant) {
         self.expire(now);
-        if let Some(tally) = self.reasons.get_mut(reason) {
+        let key = (outcome, reason.to_owned());
+        if let Some(tally) = self.reasons.get_mut(&key) {
             tally.count += 1;
         } else if self.reasons.len() < REASONS_MAX {
-            tracing::warn!("rejected a call: {reason}");
-            self.reasons.insert(reason.to_owned(), Tally { since: now, count: 1 });
+            tracing::warn!("a call was {outcome}: {reason}");
+            self.reasons.insert(key, Tally { since: now, count: 1 });
         }
     }
 
     pub(super) fn findings(&mut self, now: Instant) -> Vec<Finding> {
         self.expire(now);
-        let finding = |(reason, tally): (&String, &Tally)| Finding {
+        let finding = |((outcome, reason), tally): (&(&str, String), &Tally)| Finding {
             about: TOPIC,
             verdict: Verdict::Warn,
-            message: format!("{} rejected in the last {} s: {reason}", tally.count, (now - tally.since).as_secs() + 1),
+            message: format!("{} {outcome} in the last {} s: {reason}", tally.count, (now - tally.since).as_secs() + 1),
             remedy: "if these calls are intended, allow them in a NetworkPolicy".to_owned(),
         };
         self.reasons.iter().map(finding).collect()
@@ -61,7 +65,7 @@ mod tests {
         let start = Instant::now();
         let mut denials = RecentDenials::default();
         for number in (0..1_000).chain([0]) {
-            denials.record(&format!("reason {number}"), start);
+            denials.record(REJECTED, &format!("reason {number}"), start);
         }
         let findings = denials.findings(start + Duration::from_secs(9));
         assert_eq!(findings.len(), REASONS_MAX);

@@ -31,7 +31,7 @@ use weft_proto::v1::Error;
 use super::Metrics;
 use crate::config::KubernetesConfig;
 use calls::Call;
-use denials::RecentDenials;
+use denials::{BYPASSED, REJECTED, RecentDenials};
 use follow::WatchStates;
 use inventory::{Inventory, Scope};
 use own_ports::NodePod;
@@ -98,6 +98,20 @@ impl NetworkPolicies {
         }
     }
 
+    /// Returns whether an agent should dial a service's open port directly, because only the network plugin knows whether its
+    /// policies admit the caller to `instances`. `weft check` then reports the plaintext.
+    pub fn leaves_to_plugin<'a>(
+        &self,
+        caller: &Caller,
+        service: &ServiceRecord,
+        instances: impl Iterator<Item = &'a InstanceRecord>,
+    ) -> bool {
+        let calls = instances.map(|instance| Call { caller, service, instance: Some(instance) });
+        let Some(reason) = calls::reason_to_bypass(calls, &self.inventory.read()) else { return false };
+        self.denials.lock().record(BYPASSED, &reason, Instant::now());
+        true
+    }
+
     /// Returns the findings for `weft check`.
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
@@ -118,12 +132,12 @@ impl NetworkRules for NetworkPolicies {
     }
 
     fn check(&self, caller: &Caller, service: &ServiceRecord, instance: Option<&InstanceRecord>) -> Result<(), Error> {
-        Call { caller, service, instance }.check(&self.inventory.read())
+        Call { caller, service, instance }.check(&self.inventory.read()).map_err(|denial| denial.error)
     }
 
     fn record_denial(&self, denial: &Error) {
         self.metrics.policy_denials.inc();
-        self.denials.lock().record(&denial.message, Instant::now());
+        self.denials.lock().record(REJECTED, &denial.message, Instant::now());
     }
 
     fn changes(&self) -> watch::Receiver<()> {

@@ -8,7 +8,7 @@ use weft_tunnel::POD_AGENT_PORT;
 
 use super::TOPIC;
 use super::inventory::Inventory;
-use super::rules::{Connection, Direction, NAMESPACE_NAME, Party, Truth};
+use super::rules::{Connection, Direction, IpBlocks, NAMESPACE_NAME, Party, Truth};
 use crate::objects::{AGENT_LABEL, Labels};
 
 /// The labels by which the chart selects its pods.
@@ -54,7 +54,7 @@ pub(super) fn findings(inventory: &Inventory, own: &NodePod) -> Vec<Finding> {
 }
 
 fn missing_rule(connection: Connection<'_>, direction: Direction) -> Option<MissingRule<'_>> {
-    if connection.is_allowed(direction) != Truth::No {
+    if connection.is_allowed(direction, IpBlocks::MatchPods) != Truth::No {
         return None;
     }
     let (isolated, peer) = connection.parties(direction);

@@ -72,6 +72,13 @@ impl fmt::Display for Direction {
     }
 }
 
+/// Whether an `ipBlock` matches the pods in its range. Network plugins differ: Calico's does, and Cilium's does not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IpBlocks {
+    MatchPods,
+    SkipPods,
+}
+
 /// A pod, with `None` for each fact that this node lacks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PodView<'a> {
@@ -109,7 +116,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Returns whether the policies of one end allow the connection. It needs those of both.
-    pub(super) fn is_allowed(&self, direction: Direction) -> Truth {
+    pub(super) fn is_allowed(&self, direction: Direction, blocks: IpBlocks) -> Truth {
         let (own, peer) = self.parties(direction);
         let Some(pod) = own.pod else { return Truth::Yes };
         // A pod cannot block access to itself.
@@ -123,7 +130,7 @@ impl<'a> Connection<'a> {
         for policy in policies.values() {
             let is_selected = pod.is_isolated_by(policy, direction);
             if is_selected != Truth::No {
-                let matches = |peers, ports| self.matches_rule(items(peers), items(ports), pod.namespace, peer);
+                let matches = |peers, ports| self.matches_rule(items(peers), items(ports), pod.namespace, peer, blocks);
                 let has_rule = match direction {
                     Direction::Egress => any(items(&policy.egress).iter().map(|rule| matches(&rule.to, &rule.ports))),
                     Direction::Ingress => {
@@ -144,8 +151,9 @@ impl<'a> Connection<'a> {
         ports: &[NetworkPolicyPort],
         namespace: &str,
         peer: Party<'_>,
+        blocks: IpBlocks,
     ) -> Truth {
-        let has_peer = any(peers.iter().map(|listed| peer.matches(listed, namespace)));
+        let has_peer = any(peers.iter().map(|listed| peer.matches(listed, namespace, blocks)));
         let has_port = any(ports.iter().map(|listed| self.matches_port(listed)));
         has_peer.max(peers.is_empty().into()).min(has_port.max(ports.is_empty().into()))
     }
@@ -169,9 +177,13 @@ impl<'a> Connection<'a> {
 
 impl Party<'_> {
     /// `namespace` is that of the policy.
-    fn matches(&self, listed: &NetworkPolicyPeer, namespace: &str) -> Truth {
+    fn matches(&self, listed: &NetworkPolicyPeer, namespace: &str, blocks: IpBlocks) -> Truth {
         if let Some(block) = &listed.ip_block {
-            return contains(block, self.ip);
+            return if blocks == IpBlocks::SkipPods && self.pod.is_some() {
+                Truth::No
+            } else {
+                contains(block, self.ip)
+            };
         }
         let Some(pod) = self.pod else { return Truth::No };
         match (&listed.namespace_selector, &listed.pod_selector) {

@@ -70,7 +70,11 @@ fn check(inventory: &Inventory, caller: &Caller, instance: Option<&InstanceRecor
     let declaration =
         ServiceDeclaration { origins: vec!["shop/store".into()], servers: vec!["store".into()], ..Default::default() };
     let service = ServiceRecord { namespace: "shop".into(), declaration: Some(declaration), ..Default::default() };
-    if calls::covers(caller) { Call { caller, service: &service, instance }.check(inventory) } else { Ok(()) }
+    if calls::covers(caller) {
+        Call { caller, service: &service, instance }.check(inventory).map_err(|it| it.error)
+    } else {
+        Ok(())
+    }
 }
 
 fn failure(inventory: &Inventory, caller: &Caller, instance: &InstanceRecord) -> Option<ErrorCode> {
@@ -181,6 +185,37 @@ fn egress_rules_apply_to_instances_that_are_not_pods() {
     ] {
         assert_eq!(failure(&inventory, &agent(Some("web-0"), 3), &plain_instance(address)), expected, "{address}");
     }
+}
+
+#[test]
+fn only_the_plugin_can_admit_a_pod_by_an_ip_block() {
+    let block = json!([{"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.0.0.4/32"]}}]);
+    let mut inventory = shop();
+    let spec = json!({"podSelector": {}, "ingress": [{"from": block}]});
+    inventory.apply_policies(&ALL, Event::Applied(policy("balancer", &spec)));
+    inventory.apply_pods(&ALL, Event::Applied(pod("web-1", "web", 4)));
+    let service = ServiceRecord::default();
+    let bypasses = |inventory: &Inventory, caller: &Caller, hosts: &[u8]| {
+        let instances =
+            Vec::from_iter(hosts.iter().map(|host| InstanceRecord { pod_port: 8080, ..agent_instance(*host) }));
+        let calls = instances.iter().map(|it| Call { caller, service: &service, instance: Some(it) });
+        calls::reason_to_bypass(calls, inventory).is_some_and(|reason| reason.contains("only by an ipBlock"))
+    };
+    for (caller, expected, is_bypassed) in [
+        (agent(Some("web-0"), 3), Some(PermissionDenied), true),
+        (agent(Some("web-1"), 4), Some(PermissionDenied), false),
+        (agent(Some("cart-0"), 2), None, false),
+        (agent(None, 99), None, false),
+    ] {
+        assert_eq!(failure(&inventory, &caller, &agent_instance(1)), expected, "{caller:?}");
+        assert_eq!(bypasses(&inventory, &caller, &[1]), is_bypassed, "{caller:?}");
+    }
+    let cart = agent(Some("cart-0"), 2);
+    assert!(bypasses(&inventory, &cart, &[3]) && !bypasses(&inventory, &cart, &[3, 1]));
+
+    let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": block}]});
+    inventory.apply_policies(&ALL, Event::Applied(policy("egress", &spec)));
+    assert!(bypasses(&inventory, &cart, &[1]));
 }
 
 #[test]

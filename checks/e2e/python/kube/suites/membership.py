@@ -334,6 +334,17 @@ def network_policies_apply_to_relayed_and_direct_connections() -> None:
         assert SECRET.encode() not in packets, "the network carried plaintext"
 
 
+def the_plugin_decides_whether_an_ip_block_admits_a_pod() -> None:
+    clear()
+    deploy(server("cart"), service("cart"))
+    await_mesh("cart.back")
+    ingress = [{"from": [NODES], "ports": [{"port": 7410}]}, {"from": [{"ipBlock": {"cidr": "0.0.0.0/0"}}]}]
+    apply(resource("networking.k8s.io/v1", "NetworkPolicy", "all", spec={"podSelector": {}, "ingress": ingress}), namespace="back")
+    until(lambda: post("cart.back").endswith("nobody 200"), 10)
+    reports = "".join(attempt(f"kubectl exec -n bus weft-{node} -c weft -- weft check").stdout for node in range(3))
+    assert "left unencrypted" in reports, reports
+
+
 def a_policy_that_blocks_the_nodes_locks_nobody_out() -> None:
     clear()
     ingress = [{"from": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "front"}}}]}]
@@ -533,6 +544,7 @@ CASES = [
     only_closed_ports_need_a_role,
     a_pod_that_is_not_ready_gets_no_forged_principal,
     network_policies_apply_to_relayed_and_direct_connections,
+    the_plugin_decides_whether_an_ip_block_admits_a_pod,
     a_policy_that_blocks_the_nodes_locks_nobody_out,
     the_name_of_a_port_changes_neither_its_protocol_nor_its_errors,
     a_service_without_ready_pods_refuses_a_new_pods_first_connection,

@@ -194,11 +194,15 @@ fn agrees_with_the_model_and_never_contradicts_it_with_fewer_facts() {
             };
             for (direction, own, peer) in [(Direction::Egress, client, server), (Direction::Ingress, server, client)] {
                 let expected = Truth::from(world.allows(own, direction, peer, port));
-                assert_eq!(connection(0).is_allowed(direction), expected, "seed {seed}, {direction} of case {case}");
+                assert_eq!(
+                    connection(0).is_allowed(direction, IpBlocks::MatchPods),
+                    expected,
+                    "seed {seed}, {direction} of case {case}"
+                );
 
                 // Without its facts, a pod is not recognised as its own peer.
                 if client != server {
-                    let partial = connection(rng.draw() & rng.draw()).is_allowed(direction);
+                    let partial = connection(rng.draw() & rng.draw()).is_allowed(direction, IpBlocks::MatchPods);
                     assert!([expected, Truth::Unknown].contains(&partial), "seed {seed}, {direction} of case {case}");
                     *counts.entry(partial).or_default() += 1;
                 }

@@ -39,7 +39,9 @@ fn is_allowed(client_namespace: &str, specs: &[Value]) -> bool {
     });
 
     let connection = Connection { from, to, port: Some(8080) };
-    let result = connection.is_allowed(Direction::Egress).min(connection.is_allowed(Direction::Ingress));
+    let result = connection
+        .is_allowed(Direction::Egress, IpBlocks::MatchPods)
+        .min(connection.is_allowed(Direction::Ingress, IpBlocks::MatchPods));
     assert_ne!(result, Truth::Unknown, "all facts are known");
     result == Truth::Yes
 }
