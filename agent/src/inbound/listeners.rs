@@ -1,7 +1,7 @@
 //! Finds a server that does not listen on the host's own address.
 //!
 //! Another server can have the same port at another address, such as a private one on loopback. So a server that was seen at one
-//! address is looked for only there.
+//! address is looked for only there. Loopback is never chosen, because servers trust their callers there.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -27,12 +27,14 @@ pub(super) struct Listeners {
 
 #[derive(Clone, Copy, Default)]
 struct Seen {
-    /// The address of the server, if it has listened on a particular one other than loopback.
+    /// The address of the server, if it has listened on a particular one.
     known: Option<IpAddr>,
     /// Where it listens now, if not on all addresses.
     current: Option<IpAddr>,
     /// Whether it listens on all addresses. A socket for IPv6 usually accepts IPv4 too.
     is_on_all: bool,
+    /// Whether it listens only on loopback.
+    is_private: bool,
     read_at: Option<Instant>,
 }
 
@@ -47,11 +49,12 @@ impl Seen {
         } else if let Some(known) = self.known {
             bound.contains(&known).then_some(known)
         } else if bound.contains(&loopback) {
-            bound.iter().copied().find(|ip| !ip.is_loopback()).or(Some(loopback))
+            bound.iter().copied().find(|ip| !ip.is_loopback())
         } else {
             None
         };
-        self.known = self.current.filter(|ip| !ip.is_loopback()).or(self.known);
+        self.known = self.current.or(self.known);
+        self.is_private = !bound.is_empty() && bound.iter().all(IpAddr::is_loopback);
     }
 }
 
@@ -73,9 +76,9 @@ impl Listeners {
         self.read(host, own).await.is_ok_and(|seen| seen.is_on_all || seen.current.is_some())
     }
 
-    /// Returns the address at which the server was seen, or else loopback.
-    pub(super) fn alternative(&self) -> SocketAddr {
-        self.seen.lock().known.map_or(self.loopback, |ip| SocketAddr::new(ip, self.loopback.port()))
+    /// Returns the address at which the server was seen, if that is a particular one.
+    pub(super) fn alternative(&self) -> Option<SocketAddr> {
+        self.seen.lock().known.map(|ip| SocketAddr::new(ip, self.loopback.port()))
     }
 
     /// Returns where the server listens, after the host's `own` address has refused a connection.
@@ -91,13 +94,14 @@ impl Listeners {
         let port = self.loopback.port();
         let bound = host.run_blocking(move || socket_table::listening_addresses(port)).await?;
         let mut seen = self.seen.lock();
-        let previous = seen.current;
+        let was_private = seen.is_private;
         seen.update(&bound, own, self.loopback.ip());
         seen.read_at = Some(Instant::now());
-        if seen.current != previous && seen.current.is_some_and(|ip| ip.is_loopback()) {
+        if seen.is_private && !was_private {
             tracing::warn!(
                 port,
-                "a server listens only on loopback, so it treats all callers as local; make it listen on the host's address"
+                "a server listens only on loopback, so it gets no calls; make it listen on the host's address, or write \
+                 --serve SERVICE=127.0.0.1:{port} if it may treat all callers as local"
             );
         }
         Ok(*seen)
@@ -109,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_is_used_only_if_the_server_has_listened_nowhere_else() {
+    fn a_server_is_never_looked_for_on_loopback() {
         let parse = |text: &str| text.parse::<IpAddr>().expect("an address");
         for (history, expected) in [
             ("", None),
@@ -117,9 +121,9 @@ mod tests {
             ("127.0.1.1", None),
             ("192.0.2.7", None),
             ("127.0.0.1 ::", None),
-            ("127.0.0.1 ::1", Some("127.0.0.1")),
+            ("127.0.0.1 ::1", None),
             ("127.0.0.1 192.0.2.7", Some("192.0.2.7")),
-            ("0.0.0.0, 127.0.0.1", Some("127.0.0.1")),
+            ("0.0.0.0, 127.0.0.1", None),
             ("127.0.0.1 192.0.2.1, 127.0.0.1", None),
             ("127.0.0.1 192.0.2.7, , 127.0.0.1", None),
             ("192.0.2.1, 127.0.0.1 192.0.2.7", None),

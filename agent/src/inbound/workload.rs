@@ -1,8 +1,7 @@
 //! Connects to a port of the workload.
 //!
 //! Many servers trust callers on loopback: PostgreSQL asks them for no password. Connections therefore go to the host's own
-//! address, from that or the caller's, and use loopback only if the server listens nowhere else. The ports of a Kubernetes pod are not
-//! chosen by its operator one by one, so those never use loopback.
+//! address, from that or the caller's, and use loopback only if `--serve` names it or the node is on loopback too.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -102,7 +101,6 @@ impl WorkloadPort {
             }
             Err(error) => error,
         };
-        // A refusal alone proves nothing: a server that is restarting would accept the next attempt, from loopback.
         let ip = self.listeners.fallback(host, own.ip()).await?.ok_or(refused)?;
         host.connect(SocketAddr::new(ip, self.loopback.port())).await
     }
@@ -119,7 +117,8 @@ impl WorkloadPort {
     pub(super) fn addresses(&self, host: &Arc<dyn Host>, node: SocketAddr) -> Vec<SocketAddr> {
         match self.own_address(host, node) {
             Ok(own) if !self.is_loopback_forced => {
-                let mut addresses = vec![own, self.listeners.alternative()];
+                let mut addresses = vec![own];
+                addresses.extend(self.listeners.alternative());
                 addresses.dedup();
                 addresses
             }

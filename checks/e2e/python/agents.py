@@ -374,13 +374,15 @@ def a_queued_call_needs_its_token(_: Shop) -> None:
             assert report["state"].endswith(state), report
 
 
-def callers_are_local_only_to_a_server_on_loopback(_):
+def callers_are_never_local_to_a_server(_):
     assert "no password supplied" in run("front", f"sh -c 'psql -w -h {VIRTUAL} -U shop -l 2>&1 || true'")
     assert f" addr={ip('front')}:" in run("front", f"redis-cli -h {VIRTUAL} client info")
-    for bind, seen in ("127.0.0.1", "127.0.0.1"), ("0.0.0.0", ip("front")):
-        assert "OK" in run("db", f"redis-cli config set bind {bind}")
-        assert f" addr={seen}:" in run("front", f"redis-cli -h {VIRTUAL} client info")
+    client_info = f"sh -c 'redis-cli -h {VIRTUAL} client info 2>&1 || true'"
+    assert "OK" in run("db", "redis-cli config set bind 127.0.0.1")
+    assert " addr=" not in run("front", client_info)
     assert "listens only on loopback" in Path("db-db.log").read_text()
+    assert "OK" in run("db", "redis-cli config set bind 0.0.0.0")
+    until(lambda: f" addr={ip('front')}:" in run("front", client_info))
 
 
 def a_dead_application_is_unhealthy(shop):
@@ -409,7 +411,7 @@ CASES = [
     every_protocol_works_without_plaintext,
     requests_have_the_identity_of_their_agent,
     forbidden_callers_are_denied,
-    callers_are_local_only_to_a_server_on_loopback,
+    callers_are_never_local_to_a_server,
     half_closes_and_slow_readers_lose_nothing,
     an_aborted_connection_does_not_look_complete,
     unusual_http_clients_work,

@@ -352,6 +352,21 @@ def an_http_instance_has_only_its_own_address_and_is_refused_while_down(_):
         server.kill()
 
 
+def a_served_port_refuses_udp(_):
+    # The server has both ports, and only the first is served.
+    bind = f"s = [socket.socket(type=socket.SOCK_DGRAM) for _ in 'ab']; s[0].bind(('', {PORT})); s[1].bind(('', 7))"
+    server = start("db", "udp", f'{sys.executable} -c "import socket, time; {bind}; time.sleep(60)"')
+    try:
+        until(lambda: ":7 " in run("db", "ss -lun"))
+        for port, expected in (PORT, "ConnectionRefusedError"), (7, "TimeoutError"):
+            with socket.socket(type=socket.SOCK_DGRAM) as client:
+                client.settimeout(1)
+                client.connect((ip("db"), port))
+                assert outcome(lambda: client.send(b"?") and client.recv(1)) == expected, port
+    finally:
+        server.kill()
+
+
 def a_served_port_is_closed_although_it_is_forwarded(_):
     # `app0` stands for a container to which `db` forwards the port.
     forward = f"ip daddr {ip('db')} tcp dport {STOPPED_PORT} dnat to {ip('app0')}:{PROXY_PORT}"
@@ -486,6 +501,7 @@ CASES = [
     denied_connections_are_refused_until_they_are_permitted,
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,
+    a_served_port_refuses_udp,
     a_served_port_is_closed_although_it_is_forwarded,
     an_agent_does_not_start_as_another_user,
     an_agent_reports_that_its_rules_are_gone,

@@ -244,7 +244,12 @@ fn closed_ports(args: &Agent) -> BTreeSet<u16> {
 
 fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
     let mut rules = returns([Step::FromLoopback]);
-    rules.extend(closed_ports(args).into_iter().map(|port| vec![Step::Port(Protocol::Tcp, port), Step::Reset]));
+    for port in closed_ports(args) {
+        rules.extend([
+            vec![Step::Port(Protocol::Tcp, port), Step::Reset],
+            vec![Step::NewFlow, Step::Port(Protocol::Udp, port), Step::Reject],
+        ]);
+    }
     if args.close_ports {
         rules.extend(returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::Port, *port))));
         rules.extend(returns([Step::Port(Protocol::Tcp, args.listen.port())]));
@@ -257,13 +262,12 @@ fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
 fn pod_rules(args: &Agent) -> Vec<Vec<Step>> {
     let own = [args.listen.port(), PROBE_PORT];
     let mut rules = returns([Step::FromLoopback]);
-    rules.extend(returns(own.iter().chain(&args.pod.open_ports).map(|port| Step::Port(Protocol::Tcp, *port))));
+    rules.extend(returns(own.map(|port| Step::Port(Protocol::Tcp, port))));
+    rules.extend(returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::Port, *port))));
     // A closed port's number may also be the local one of an outgoing connection.
-    rules.extend(
-        args.closed_ports.iter().map(|port| vec![Step::Opens(true), Step::Port(Protocol::Tcp, *port), Step::Reset]),
-    );
+    rules.extend(args.closed_ports.iter().flat_map(|port| refusals(&[], Step::Port, *port)));
     if args.closed_ports.is_empty() {
-        rules.push(vec![Step::Opens(true), Step::Reset]);
+        rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::NewFlow, Step::Reject]]);
     }
     rules
 }
@@ -271,14 +275,23 @@ fn pod_rules(args: &Agent) -> Vec<Vec<Step>> {
 /// Closes the ports that the host forwards to containers.
 fn published_rules(args: &Agent) -> Vec<Vec<Step>> {
     if !args.close_ports {
-        let reset =
-            |port| vec![Step::Translated, Step::Opens(true), Step::OriginalPort(Protocol::Tcp, port), Step::Reset];
-        return closed_ports(args).into_iter().map(reset).collect();
+        return closed_ports(args)
+            .into_iter()
+            .flat_map(|port| refusals(&[Step::Translated], Step::OriginalPort, port))
+            .collect();
     }
     let mut rules = returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::OriginalPort, *port)));
     rules.push(vec![Step::Translated, Step::Opens(true), Step::Reset]);
     rules.push(vec![Step::Translated, Step::NewFlow, Step::Reject]);
     rules
+}
+
+/// Returns the rules that refuse new connections to a port. That includes UDP, over which a server may offer HTTP/3.
+fn refusals(conditions: &[Step], step: fn(Protocol, u16) -> Step, port: u16) -> [Vec<Step>; 2] {
+    [
+        [conditions, &[Step::Opens(true), step(Protocol::Tcp, port), Step::Reset]].concat(),
+        [conditions, &[Step::NewFlow, step(Protocol::Udp, port), Step::Reject]].concat(),
+    ]
 }
 
 fn both_protocols(step: fn(Protocol, u16) -> Step, port: u16) -> [Step; 2] {
