@@ -13,6 +13,8 @@ use crate::node::{Node, wait_until};
 
 const SERVICE: &str = "http:bank";
 const HOST: (&str, &str) = ("host", "bank.example");
+/// Below feature level 7, an opaque token selects the key's record.
+const TOKEN: (&str, &str) = ("authorization", "Bearer opaque");
 
 /// Checks that `binary` replays the responses that `released` has stored, and makes the call that it has left in the queue.
 pub(crate) fn check(binary: &Path, released: &Path) -> Result<()> {
@@ -43,7 +45,7 @@ pub(crate) fn check(binary: &Path, released: &Path) -> Result<()> {
 }
 
 fn post(node: &Node, key: &str, headers: &[(&str, &str)]) -> Result<(String, String)> {
-    let headers = [&[HOST, ("idempotency-key", key), ("content-length", "0")], headers].concat();
+    let headers = [&[HOST, TOKEN, ("idempotency-key", key), ("content-length", "0")], headers].concat();
     endpoints::send(&node.client_address, &format!("POST /{key}"), &headers)
 }
 

@@ -1,9 +1,13 @@
 //! Identifies the caller and the host of a request.
 //!
+//! A key belongs to the principal, the routed host name, and the user that the service's settings or else the subject of a JSON Web Token
+//! name. All opaque tokens count as one user, because a renewed one cannot be told from another user's.
+//!
 //! Two questions are separate. The identity that a request claims selects its record, which prevents a second run. Only the identity
 //! that it proves unlocks the record's response. The digests are stored, so their inputs must not change between versions.
 
-mod random_id;
+mod headers;
+pub(crate) mod level_6;
 
 use bytes::Bytes;
 use weft_auth::{claimed_audiences, claimed_subject, unverified_claim};
@@ -14,28 +18,11 @@ use weft_common::address::{host_without_port, is_local};
 use weft_proto::internal::v1::CallOwner;
 use weft_proto::v1::DurableCalls;
 
-use self::random_id::has_random_id;
 use crate::fingerprint::{FieldHasher, fingerprint};
 use crate::request::BufferedCall;
 
 const AUTHORIZATION: &str = "authorization";
 const COOKIE: &str = "cookie";
-/// Headers in which clients and gateways commonly name a caller.
-const CREDENTIALS: [&str; 13] = [
-    AUTHORIZATION,
-    COOKIE,
-    "x-api-key",
-    "api-key",
-    "apikey",
-    "x-auth-token",
-    "x-access-token",
-    "x-session-token",
-    "x-forwarded-user",
-    "x-auth-request-user",
-    "remote-user",
-    "x-user-id",
-    "x-tenant-id",
-];
 /// The credentials in the fingerprint of a record without an owner, unless the service names its own headers.
 const OWNERLESS_CREDENTIALS: [&str; 2] = [COOKIE, "x-api-key"];
 
@@ -80,6 +67,14 @@ fn is_node_name(registry: &State, host: &str) -> bool {
             .any(|node| node.name.eq_ignore_ascii_case(label) || normalized(node.client_address.as_bytes()) == host)
 }
 
+/// Whether the value of an opaque token in `Authorization` selects a key's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OpaqueTokens {
+    Ignored,
+    /// A renewed token selects another record.
+    Distinct,
+}
+
 /// A request, and the settings by which its service identifies callers.
 #[derive(Clone, Copy)]
 pub(crate) struct CallerIdentity<'a> {
@@ -103,22 +98,21 @@ impl<'a> CallerIdentity<'a> {
     }
 
     /// Returns the key of the call's record. For plain requests it equals the ownerless one, which saves a lookup.
-    pub(crate) fn key_digest(self, key: &str, host: Option<&str>) -> Bytes {
+    pub(crate) fn key_digest(self, key: &str, host: Option<&str>, tokens: OpaqueTokens) -> Bytes {
         let CallerIdentity { settings, call } = self;
         let mut hasher = FieldHasher::default();
         hasher.add(call.caller.principal.as_bytes());
         if !self.is_configured() {
-            // Two callers do not draw the same random ID, so another opaque token is more likely a renewed one.
-            add_claimed(&mut hasher, call.header_values(AUTHORIZATION), has_random_id(key));
+            add_claimed(&mut hasher, call.header_values(AUTHORIZATION), tokens);
         }
         for name in &settings.caller_headers {
-            add_claimed(&mut hasher, call.header_values(name), false);
+            add_claimed(&mut hasher, call.header_values(name), OpaqueTokens::Distinct);
         }
         hasher.add(key);
 
         if !settings.caller_cookie.is_empty() {
             hasher.add(COOKIE);
-            add_claimed(&mut hasher, self.cookie_values(), false);
+            add_claimed(&mut hasher, self.cookie_values(), OpaqueTokens::Distinct);
         }
         if !settings.caller_claim.is_empty() {
             hasher.add("claim");
@@ -131,26 +125,9 @@ impl<'a> CallerIdentity<'a> {
         hasher.finish()
     }
 
-    /// Returns a digest of what selects the call's record apart from its opaque token, if another such token selects another record.
-    pub(crate) fn tokenless_key_digest(self, key: &str, host: Option<&str>) -> Option<Bytes> {
-        let is_opaque = |value| token_in(value).and_then(claimed_subject).is_none();
-        if self.is_configured() || !self.call.header_values(AUTHORIZATION).any(is_opaque) || has_random_id(key) {
-            return None;
-        }
-        let mut hasher = FieldHasher::default();
-        hasher.add(self.call.caller.principal.as_bytes());
-        hasher.add(key);
-        hasher.add(host.unwrap_or_default());
-        Some(hasher.finish())
-    }
-
     /// Returns the digests that are compared with a record. `verifies` checks a bearer token.
     pub(crate) fn digests(self, host: &RequestHost, verifies: &dyn Fn(&str) -> bool) -> RequestDigests {
         let CallerIdentity { settings, call } = self;
-        let mut credentials = FieldHasher::default();
-        for name in CREDENTIALS.into_iter().chain(settings.caller_headers.iter().map(String::as_str)) {
-            credentials.add_header(call, name);
-        }
         let host_digest = host.public_name.as_ref().map(|name| {
             let mut hasher = FieldHasher::default();
             hasher.add(name);
@@ -158,7 +135,8 @@ impl<'a> CallerIdentity<'a> {
         });
         let owner = CallOwner {
             host: host_digest.unwrap_or_default(),
-            credentials: credentials.finish(),
+            credentials: level_6::credentials_digest(settings, call),
+            headers: headers::digest(call),
             identity: self.proven_identity(verifies).unwrap_or_default(),
         };
 
@@ -223,13 +201,13 @@ impl<'a> CallerIdentity<'a> {
 }
 
 /// Hashes credentials. A JSON Web Token counts as its subject, which stays the same when it is renewed.
-fn add_claimed<'a>(hasher: &mut FieldHasher, values: impl Iterator<Item = &'a [u8]>, ignores_opaque: bool) {
+fn add_claimed<'a>(hasher: &mut FieldHasher, values: impl Iterator<Item = &'a [u8]>, tokens: OpaqueTokens) {
     let values: Vec<_> = values.collect();
     hasher.add((values.len() as u64).to_le_bytes());
     for value in values {
         match token_in(value).and_then(claimed_subject) {
             Some(subject) => hasher.add(format!("\0{subject}")),
-            None if ignores_opaque => hasher.add("\0"),
+            None if tokens == OpaqueTokens::Ignored => hasher.add("\0"),
             None => hasher.add(value),
         }
     }

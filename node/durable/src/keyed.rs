@@ -144,9 +144,6 @@ impl DurableCalls {
             attempts_max: (!is_idempotent).then_some(1),
         };
         let (outcome, recorded) = self.call_under(claim, call, rules, None, &settle).await;
-        if matches!(outcome, AttemptOutcome::Response(_) | AttemptOutcome::Unknown(_)) {
-            self.note_run(&lookup);
-        }
         let record = recorded.ok().flatten().map(|stored| stored.record).unwrap_or_default();
         // If an idempotent call was repeated meanwhile, the response that was stored is the one that counts.
         let is_own = record.claim == id

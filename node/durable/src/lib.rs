@@ -35,14 +35,12 @@ mod report;
 mod request;
 mod store;
 mod submission;
-mod token_changes;
 mod waiting;
 mod worker;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -106,7 +104,6 @@ struct DurableState {
     responses: MemoryBudget,
     large_responses: Semaphore,
     large_writes: Semaphore,
-    recent_runs: Mutex<token_changes::RecentRuns>,
     /// Each claim holds a receiver, so that shutdown can wait for it.
     open: watch::Sender<()>,
 }
@@ -127,7 +124,6 @@ impl DurableCalls {
             responses: budget(CALL_RESPONSES_BYTES_MAX, attempt::RESPONSES_LIMIT),
             large_responses: Semaphore::new(attempt::LARGE_RESPONSES_MAX),
             large_writes: Semaphore::new(claim::LARGE_WRITES_MAX),
-            recent_runs: Mutex::default(),
             open: watch::Sender::new(()),
             parts,
             metrics,

@@ -1,16 +1,16 @@
 //! Finds the record of an idempotency key.
 //!
-//! A record's key depends on the service's routes, which can change between a call and its retry. Records from below feature level 5
-//! have no owner and another key, and live for up to 30 days. A request therefore also looks in both places.
+//! A record's key depends on the service's routes and on the feature level, which can change between a call and its retry. Records
+//! live for up to 30 days after their call, so a request also looks under the keys that it would have had.
 
-use bytes::Bytes;
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_routing::durable::RequestDigests;
 use weft_proto::internal::v1::KeyedCallRecord;
 use weft_proto::v1::Error;
 
 use crate::DurableCalls;
-use crate::identity::{CallerIdentity, RequestHost};
+use crate::identity::{CallerIdentity, OpaqueTokens, RequestHost, level_6};
 use crate::plan::CallPlan;
 use crate::request::BufferedCall;
 use crate::store::{self, RecordKey, STORE_TIMEOUT, StoredRecord};
@@ -23,8 +23,6 @@ pub(crate) struct KeyLookup {
     pub(crate) moved: Option<StoredRecord>,
     /// The fields that a new record has in every state.
     pub(crate) new: KeyedCallRecord,
-    /// What selects the record apart from the request's opaque token, if the token is part of `key`.
-    pub(crate) tokenless_key: Option<Bytes>,
 }
 
 impl DurableCalls {
@@ -34,38 +32,41 @@ impl DurableCalls {
         let host = RequestHost::new(&view.registry, routes, call);
         let identity = CallerIdentity { settings: &plan.settings, call };
         let digests = identity.digests(&host, &|token| self.0.parts.access.verifies(token));
-
-        let record_key =
-            |digest| RecordKey { namespace: plan.namespace.clone(), service: plan.service.clone(), digest };
-        let key_if = |is_routed: bool| record_key(identity.key_digest(key, host.name.as_deref().filter(|_| is_routed)));
-        let ownerless = record_key(identity.ownerless_key_digest(key));
-        let tokenless_key = identity.tokenless_key_digest(key, host.public_name.as_deref());
         let new = KeyedCallRecord {
             window_ms: plan.settings.idempotency_window_ms,
             fingerprint: digests.fingerprint.clone(),
             owner: Some(digests.owner.clone()),
             ..KeyedCallRecord::default()
         };
-        let lookup = KeyLookup { key: key_if(host.is_routed), digests, moved: None, new, tokenless_key };
 
-        let mut other_keys = vec![ownerless];
+        let record_key =
+            |digest| RecordKey { namespace: plan.namespace.clone(), service: plan.service.clone(), digest };
+        let digest_if =
+            |is_routed: bool, tokens| identity.key_digest(key, host.name.as_deref().filter(|_| is_routed), tokens);
+        let at_level_6 = level_6::opaque_tokens(key);
+        let tokens = if view.registry.supports(Feature::CallKeyOwners) { OpaqueTokens::Ignored } else { at_level_6 };
+        let current = digest_if(host.is_routed, tokens);
+
+        // The key of the other level is read in both directions, because another node may have seen the level rise first.
+        let of_this_host = [at_level_6, OpaqueTokens::Ignored].map(|tokens| digest_if(host.is_routed, tokens));
+        let mut others = of_this_host.to_vec();
+        others.push(identity.ownerless_key_digest(key));
         if !routes.is_empty() {
-            other_keys.push(key_if(!host.is_routed));
+            others.extend([at_level_6, OpaqueTokens::Ignored].map(|tokens| digest_if(!host.is_routed, tokens)));
         }
-        other_keys.dedup();
-        other_keys.retain(|other| *other != lookup.key);
-        for key in other_keys {
-            if let Some(found) = self.read_other(&lookup, &key).await? {
-                return Ok(KeyLookup { key, moved: Some(found), ..lookup });
+        for (index, digest) in others.iter().enumerate() {
+            if *digest == current || others[..index].contains(digest) {
+                continue;
+            }
+            let key = record_key(digest.clone());
+            let stored = self.read_until(&key, Instant::now() + STORE_TIMEOUT).await.map_err(store::unavailable)?;
+            let Some(stored) = stored else { continue };
+            // Any other key can be the current one of another host.
+            let has_same_host = stored.record.owner.as_ref().is_none_or(|owner| owner.host == digests.owner.host);
+            if has_same_host || of_this_host.contains(digest) {
+                return Ok(KeyLookup { key, digests, moved: Some(stored), new });
             }
         }
-        Ok(lookup)
-    }
-
-    /// Reads a record under another key, unless it belongs to another host, whose current key that is.
-    async fn read_other(&self, lookup: &KeyLookup, key: &RecordKey) -> Result<Option<StoredRecord>, Error> {
-        let stored = self.read_until(key, Instant::now() + STORE_TIMEOUT).await.map_err(store::unavailable)?;
-        Ok(stored
-            .filter(|stored| stored.record.owner.as_ref().is_none_or(|owner| owner.host == lookup.digests.owner.host)))
+        Ok(KeyLookup { key: record_key(current), digests, moved: None, new })
     }
 }

@@ -24,8 +24,6 @@ pub struct DurableMetrics {
     queued: Family<QueuedStateLabel, Counter>,
     pub(crate) postponed: Counter,
     pub(crate) unrecorded: Counter,
-    pub(crate) token_changes: Counter,
-    pub(crate) last_token_change: Gauge,
     pub(crate) open: Gauge,
     pub(crate) bytes: Gauge,
 }
@@ -54,16 +52,6 @@ impl DurableMetrics {
             "weft_durable_unrecorded_calls",
             "Number of keyed and queued calls whose outcome could not be stored",
             self.unrecorded.clone(),
-        );
-        registry.register(
-            "weft_durable_token_changes",
-            "Number of calls that ran again with the same idempotency key and request, because their opaque token had changed",
-            self.token_changes.clone(),
-        );
-        registry.register(
-            "weft_durable_last_token_change_timestamp_seconds",
-            "Unix time at which a call last ran again because its opaque token had changed, or 0",
-            self.last_token_change.clone(),
         );
         registry.register(
             "weft_durable_calls_open",

@@ -86,7 +86,6 @@ impl DurableCalls {
         }
         if is_own(record) {
             self.0.metrics.count_queued(CallState::Queued);
-            self.note_run(&lookup);
         }
         Ok(CallReport::new(&id, stored.record))
     }

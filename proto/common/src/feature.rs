@@ -126,6 +126,8 @@ features! {
     BatchedRestores = 6,
     /// A data directory records the files that it must contain, and their lengths.
     RecordedFiles = 7,
+    /// An opaque token does not select the record of an idempotency key. Older nodes would not find the record.
+    CallKeyOwners = 7,
     /// The registry stores whether access control is enforced.
     ClusterAccessMode = 7,
     /// A consumer group belongs to its creator, and roles can name groups.

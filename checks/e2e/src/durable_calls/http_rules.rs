@@ -100,13 +100,14 @@ async fn replays(nodes: &[String], bank: &Bank) -> Result<()> {
 
 async fn callers(nodes: &[String], bank: &Bank) -> Result<()> {
     let body = transfer("shared", json!({}));
-    for user in ["Bearer alice", "Bearer bob"] {
-        let reply = bank.site.post(&nodes[0], "shared", &[("Authorization", user)], &body).await?;
-        ensure!(reply.body["headers"]["authorization"] == user, "{user} got {reply:?}");
+    for header in ["Authorization", "Cookie", "Private-Token"] {
+        ensure!(bank.site.post(&nodes[0], header, &[(header, "alice")], &body).await?.status == 201);
+        let other = bank.site.post(&nodes[1], header, &[(header, "bob")], &body).await?;
+        other.expect_error(422, "IDEMPOTENCY_KEY_REUSED")?;
+        let retry = bank.site.post(&nodes[2], header, &[(header, "alice"), ("X-Request-Id", "2")], &body).await?;
+        ensure!(retry.is_replay(), "a retry with the same {header} got {retry:?}");
     }
-    ensure!(bank.site.post(&nodes[0], "shared", &[("Cookie", "session=alice")], &body).await?.status == 201);
-    let other = bank.site.post(&nodes[0], "shared", &[("Cookie", "session=bob")], &body).await?;
-    other.expect_error(422, "IDEMPOTENCY_KEY_REUSED")
+    Ok(())
 }
 
 async fn slow_and_large_calls(nodes: &[String], bank: &Bank) -> Result<()> {

@@ -86,7 +86,6 @@ pub async fn collect_findings(
                 let measures = machine::measures(&page, members);
                 let of_node = check::node(&measures).into_iter().chain(warnings::kubernetes(&page));
                 let of_node = of_node.chain(warnings::kubernetes_cas(&page));
-                let of_node = of_node.chain(warnings::token_changes(&page, std::time::SystemTime::now()));
                 let of_node = of_node.chain(warnings::network_policies(&policies));
                 found.extend(of_node.map(|finding| NodeFinding { node: node.clone(), finding }));
             }

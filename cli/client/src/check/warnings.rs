@@ -1,7 +1,5 @@
 //! Warnings about single services and transactions. They are not problems of the cluster, whose health gates rolling upgrades.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 use serde_json::Value;
 use weft_cli_base::output::{duration, plural};
 use weft_cluster_registry::operate::check::{Finding, Verdict};
@@ -9,9 +7,6 @@ use weft_console::measures::{LONG_TRANSACTION_MS, value};
 use weft_proto::v1::{Handler, HandlerState};
 use weft_sdk::kafka_transactions::KafkaTransaction;
 use weft_sdk::{Balance, Service};
-
-/// How long a call that ran again under another token is reported.
-const TOKEN_CHANGE_REPORTED_FOR: Duration = Duration::from_secs(3_600);
 
 /// Reports the CA certificates that a node cannot update in Kubernetes. Pods may then fail to be created, or miss a rotation.
 pub(super) fn kubernetes_cas(page: &str) -> Option<Finding> {
@@ -32,23 +27,6 @@ pub(super) fn kubernetes(page: &str) -> Option<Finding> {
         verdict: Verdict::Warn,
         message: format!("service discovery has {}", plural(faults, "fault")),
         remedy: "search this node's log for \"Kubernetes\"".to_owned(),
-    })
-}
-
-/// Reports the calls that a node has run again only because their opaque token changed, if the last one is recent.
-pub(super) fn token_changes(page: &str, now: SystemTime) -> Option<Finding> {
-    let calls = value(page, "weft_durable_token_changes_total").filter(|calls| *calls > 0.0)?;
-    let last = Duration::try_from_secs_f64(value(page, "weft_durable_last_token_change_timestamp_seconds")?).ok()?;
-    if now.duration_since(UNIX_EPOCH).ok()?.saturating_sub(last) > TOKEN_CHANGE_REPORTED_FOR {
-        return None;
-    }
-    Some(Finding {
-        about: "idempotency keys",
-        verdict: Verdict::Warn,
-        message: format!("{} ran again with the same key and another Authorization header", plural(calls, "call")),
-        remedy: "if tokens are renewed, run `weft service configure` with --caller-header, --caller-cookie or \
-                 --caller-claim; this node's log names the service"
-            .to_owned(),
     })
 }
 
@@ -148,15 +126,6 @@ mod tests {
         let long = finding("sink-1", LONG_TRANSACTION_MS);
         assert!(long.verdict == Verdict::Warn && long.remedy.contains("abort sink-1 "), "{long:?}");
         assert!(finding("a; reboot", LONG_TRANSACTION_MS).remedy.contains("abort ID "));
-    }
-
-    #[test]
-    fn token_changes_are_reported_for_an_hour() {
-        let page = "weft_durable_token_changes_total 2\nweft_durable_last_token_change_timestamp_seconds 1000\n";
-        let at = |seconds| token_changes(page, UNIX_EPOCH + Duration::from_secs(seconds));
-        let finding = at(4_600).expect("a finding");
-        assert!(finding.message.starts_with("2 calls") && finding.remedy.contains("--caller-header"), "{finding:?}");
-        assert_eq!(at(4_601), None);
     }
 
     #[test]

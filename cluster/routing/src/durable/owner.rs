@@ -28,8 +28,8 @@ impl RequestDigests {
     pub fn check(&self, record: &KeyedCallRecord) -> Result<(), Error> {
         let message = match &record.owner {
             Some(owner) if !self.is_from(owner) => {
-                "this idempotency key was used with other credentials, cookies or another host name, and that call may have \
-                 run; retry with the original ones, or ask the service for the result"
+                "this idempotency key was used with other headers, possibly by another caller, and that call may have run; \
+                 retry with the original headers, or ask the service for the result"
             }
             Some(_) if record.fingerprint != self.fingerprint => {
                 "this idempotency key was already used for a different request; use a new key for each operation"
@@ -54,7 +54,9 @@ impl RequestDigests {
         let own = &self.owner;
         let is_same_host = own.host == stored.host || own.host.is_empty() || stored.host.is_empty();
         let is_same_identity = !own.identity.is_empty() && own.identity == stored.identity;
-        is_same_host && (is_same_identity || own.credentials == stored.credentials)
+        let has_same_headers =
+            own.credentials == stored.credentials && (stored.headers.is_empty() || own.headers == stored.headers);
+        is_same_host && (is_same_identity || has_same_headers)
     }
 }
 

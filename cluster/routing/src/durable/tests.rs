@@ -203,7 +203,12 @@ fn a_redrive_takes_effect_once_and_remembers_that_the_call_may_have_run() {
 #[test]
 fn the_fields_of_level_5_keep_their_bytes() {
     let record = KeyedCallRecord {
-        owner: Some(CallOwner { host: "h".into(), credentials: "c".into(), identity: "i".into() }),
+        owner: Some(CallOwner {
+            host: "h".into(),
+            credentials: "c".into(),
+            identity: "i".into(),
+            ..Default::default()
+        }),
         request: Some(StoredCall { not_run_statuses: vec!["n".into()], ..Default::default() }),
         redrive: 1,
         ..Default::default()
@@ -217,4 +222,9 @@ fn the_fields_of_level_5_keep_their_bytes() {
         ..Default::default()
     };
     assert_eq!(settings.encode_to_vec(), b"\x32\x01s\x3a\x01u\x42\x01n");
+}
+
+#[test]
+fn the_digest_of_headers_keeps_its_bytes() {
+    assert_eq!(CallOwner { headers: "h".into(), ..Default::default() }.encode_to_vec(), b"\x92\x08\x01h");
 }

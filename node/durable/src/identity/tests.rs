@@ -32,7 +32,7 @@ fn digests(settings: &DurableCalls, key: &str, call: &BufferedCall) -> (Bytes, R
     let routes = ["http://a.example", "http://b.example", "http://*/bank"].map(str::to_owned);
     let host = RequestHost::new(&registry, &routes, call);
     let identity = CallerIdentity { settings, call };
-    let digest = identity.key_digest(key, host.name.as_deref().filter(|_| host.is_routed));
+    let digest = identity.key_digest(key, host.name.as_deref().filter(|_| host.is_routed), OpaqueTokens::Ignored);
     (digest, identity.digests(&host, &|token| token.ends_with("good")))
 }
 
@@ -68,12 +68,19 @@ fn a_changed_header_never_exposes_a_response_and_a_renewed_token_never_runs_agai
         (default, "k", "host", "a.example", "b.example", Runs),
         (default, "k", "host", "c.example", "d.example", Rejected),
         (default, "k", "x-forwarded-host", "a.example", "b.example", Rejected),
-        (default, "k", "Authorization", "Bearer ann", "Bearer bob", Runs),
+        (default, "k", "Authorization", "Bearer old", "Bearer new", Rejected),
         (default, UUID, AUTHORIZATION, "Bearer old", "Bearer new", Rejected),
         (default, "k", AUTHORIZATION, ann, renewed, Rejected),
         (default, UUID, AUTHORIZATION, ann, bob, Runs),
         (default, "k", COOKIE, "sid=ann", "sid=bob", Rejected),
         (default, "k", "x-auth-token", "ann", "bob", Rejected),
+        (default, "k", "private-token", "ann", "bob", Rejected),
+        (default, "k", "x-forwarded-client-cert", "ann", "bob", Rejected),
+        (default, "k", "X-B3-SpanId", "1", "2", Replayed),
+        (default, "k", "x-request-id", "1", "2", Replayed),
+        (default, "k", "weft-timeout", "1s", "5s", Replayed),
+        (default, "k", ":client", "1", "2", Replayed),
+        (by_header, "k", "private-token", "ann", "bob", Rejected),
         (by_header, "k", "x-user", "ann", "bob", Runs),
         (by_header, "k", "x-user", ann, forged, Rejected),
         (by_header, "k", COOKIE, "sid=ann", "sid=bob", Rejected),
@@ -101,25 +108,44 @@ fn a_changed_header_never_exposes_a_response_and_a_renewed_token_never_runs_agai
 }
 
 #[test]
-fn another_opaque_token_is_another_caller_only_if_callers_can_share_the_key() {
+fn a_retry_may_reorder_its_headers_but_not_omit_one() {
+    let default = &DurableCalls::default();
+    let first = &[("private-token", "ann"), ("x-shop", "1")];
+    assert_eq!(second(default, "k", first, &[("X-Shop", "1"), ("private-token", "ann")]), Replayed);
+    assert_eq!(second(default, "k", first, &[("x-shop", "1")]), Rejected);
+    assert_eq!(second(default, "k", &[("a", "1"), ("a", "2")], &[("a", "2"), ("a", "1")]), Rejected);
+}
+
+#[test]
+fn a_record_of_level_6_is_replayed_for_the_same_credentials() {
+    let request = |token| digests(&DurableCalls::default(), "k", &http(&[(AUTHORIZATION, token), ("x-shop", "1")])).1;
+    let RequestDigests { fingerprint, owner, .. } = request("Bearer ann");
+    let owner = Some(CallOwner { headers: Bytes::new(), ..owner });
+    let record = KeyedCallRecord { fingerprint, owner, ..Default::default() };
+    assert_eq!(["Bearer ann", "Bearer bob"].map(|token| request(token).check(&record).is_ok()), [true, false]);
+}
+
+#[test]
+fn level_6_ignores_opaque_tokens_only_for_random_keys() {
+    use OpaqueTokens::{Distinct, Ignored};
     for (key, expected) in [
-        ("5d1f0c9e7b1a4c558a0e2f6b3c9d4e71", Rejected),
-        ("pay:0194F3A27B1A7C55BA0E2F6B3C9D4E71:1", Rejected),
-        ("01KDZ3NDEKTSV4RRFFQ69G5FAV", Rejected),
-        ("order_01kdz3ndektsv4rrffq69g5fav", Rejected),
+        (UUID, Ignored),
+        ("5d1f0c9e7b1a4c558a0e2f6b3c9d4e71", Ignored),
+        ("pay:0194F3A27B1A7C55BA0E2F6B3C9D4E71:1", Ignored),
+        ("01KDZ3NDEKTSV4RRFFQ69G5FAV", Ignored),
+        ("order_01kdz3ndektsv4rrffq69g5fav", Ignored),
         // UUIDs of version 5, and MD5 and SHA-256 digests.
-        ("5d1f0c9e-7b1a-5c55-8a0e-2f6b3c9d4e71", Runs),
-        ("5d1f0c9e7b1a5c558a0e2f6b3c9d4e71", Runs),
-        ("5d1f0c9e7b1a4c55ca0e2f6b3c9d4e71", Runs),
-        ("5d1f0c9e7b1a4c558a0e2f6b3c9d4e715d1f0c9e7b1a4c558a0e2f6b3c9d4e71", Runs),
+        ("5d1f0c9e-7b1a-5c55-8a0e-2f6b3c9d4e71", Distinct),
+        ("5d1f0c9e7b1a5c558a0e2f6b3c9d4e71", Distinct),
+        ("5d1f0c9e7b1a4c55ca0e2f6b3c9d4e71", Distinct),
+        ("5d1f0c9e7b1a4c558a0e2f6b3c9d4e715d1f0c9e7b1a4c558a0e2f6b3c9d4e71", Distinct),
         // As long as a ULID.
-        ("00000000000000000000000042", Runs),
-        ("0d1f0c9e7b1a4c558a0e2f6b3c", Runs),
-        ("01monthlyInvoiceForJanuary", Runs),
-        ("payment2027fee3rd4thweek12", Runs),
+        ("00000000000000000000000042", Distinct),
+        ("0d1f0c9e7b1a4c558a0e2f6b3c", Distinct),
+        ("01monthlyInvoiceForJanuary", Distinct),
+        ("payment2027fee3rd4thweek12", Distinct),
     ] {
-        let [old, new] = [[(AUTHORIZATION, "Bearer old")], [(AUTHORIZATION, "Bearer new")]];
-        assert_eq!(second(&DurableCalls::default(), key, &old, &new), expected, "{key}");
+        assert_eq!(level_6::opaque_tokens(key), expected, "{key}");
     }
 }
 
@@ -129,12 +155,17 @@ fn digests_keep_their_values() {
     let settings = &DurableCalls::default();
     let call = &http(&[(AUTHORIZATION, "a")]);
     let (key, request) = digests(settings, "k", call);
-    assert_eq!(CallerIdentity { settings, call }.ownerless_key_digest("k"), key);
-    assert_eq!(hex(key), "45bf23facfe61d4c08ae8f4053d4451f");
+    let by_token = CallerIdentity { settings, call }.key_digest("k", None, OpaqueTokens::Distinct);
+    assert_eq!(CallerIdentity { settings, call }.ownerless_key_digest("k"), by_token);
+    assert_eq!(hex(by_token), "45bf23facfe61d4c08ae8f4053d4451f");
+    assert_eq!(
+        [key, request.owner.headers].map(hex),
+        ["9cd0688bb05a3396cc1af2c68c570e91", "10b636e69511708e4341056a1321761a"]
+    );
     assert_eq!(hex(request.ownerless_fingerprint), "ba8170f745b317a894693d9f842837a6");
 
     let call = &http(&[(AUTHORIZATION, &token("ann", "good")), (COOKIE, "sid=1"), ("host", "a.example")]);
-    let by_subject = CallerIdentity { settings, call }.key_digest("k", None);
+    let by_subject = CallerIdentity { settings, call }.key_digest("k", None, OpaqueTokens::Ignored);
     let settings = &DurableCalls { caller_cookie: "sid".into(), caller_claim: "sub".into(), ..DurableCalls::default() };
     let (key, RequestDigests { owner, fingerprint, .. }) = digests(settings, "k", call);
     let expected = [
@@ -157,20 +188,4 @@ fn fuzz_credentials() {
         assert_eq!(second(&DurableCalls::default(), &text, &headers, &headers), Replayed);
         assert!(second(&settings, "k", &[(COOKIE, "sid=ann")], &headers) != Replayed || text.contains("sid=ann"));
     });
-}
-
-#[test]
-fn only_an_opaque_token_that_selects_the_record_is_left_out() {
-    let digest = |settings: &DurableCalls, key, authorization: &str| {
-        CallerIdentity { settings, call: &http(&[("authorization", authorization)]) }.tokenless_key_digest(key, None)
-    };
-    let default = &DurableCalls::default();
-    let first = digest(default, "order-7", "Bearer one").expect("a digest");
-    assert_eq!(digest(default, "order-7", "Bearer two"), Some(first.clone()));
-    assert_ne!(digest(default, "order-8", "Bearer one"), Some(first));
-
-    let by_header = &DurableCalls { caller_headers: vec!["x-user".into()], ..DurableCalls::default() };
-    assert_eq!(digest(by_header, "order-7", "Bearer one"), None);
-    assert_eq!(digest(default, UUID, "Bearer one"), None);
-    assert_eq!(digest(default, "order-7", &token("ann", "good")), None);
 }

@@ -3,6 +3,7 @@
 
 mod deployments;
 mod limits;
+mod upgrade;
 
 use std::time::Duration;
 

@@ -115,7 +115,7 @@ pub struct PolicyFlags {
     #[arg(long, value_name = "N", help_heading = DURABLE)]
     pub idempotency_keys_max: Option<u32>,
     /// Headers that identify a caller to the service, so that callers do not share keys. Separate them with commas.
-    /// Default: authorization, and a retry must also keep its cookies.
+    /// Default: none, and a retry must repeat the headers of its call.
     #[arg(long = "caller-header", value_name = "NAME", value_delimiter = ',', help_heading = DURABLE)]
     pub caller_headers: Vec<String>,
     /// Cookie that identifies a caller to the service, so that other cookies may change between retries. Default: none.
