@@ -27,6 +27,9 @@ class Bank(BaseHTTPRequestHandler):
             ledger = {"balances": dict(BALANCES), "applied": list(APPLIED)}
         self.reply(200, ledger)
 
+    def do_PUT(self) -> None:
+        self.do_POST()
+
     def do_POST(self) -> None:
         transfer = json.loads(self.rfile.read(int(self.headers["content-length"])))
         with LOCK:

@@ -29,6 +29,8 @@ pub struct CallPlan {
     /// The service's registered name, which can differ from the name that the client called.
     pub(crate) service: String,
     pub(crate) settings: v1::DurableCalls,
+    allows_retries: bool,
+    /// Whether the service marks the method as idempotent.
     is_idempotent: bool,
     /// The timeout of the method or service.
     pub(crate) service_timeout: Duration,
@@ -44,7 +46,7 @@ impl CallPlan {
 
     /// Returns whether the call may run again after an attempt whose outcome is unknown.
     pub(crate) fn may_repeat(&self, call: &BufferedCall) -> bool {
-        self.is_idempotent && !call.options.once
+        self.allows_retries && (self.is_idempotent || call.options.idempotent) && !call.options.once
     }
 
     pub(crate) fn new(view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<Option<CallPlan>, Error> {
@@ -56,8 +58,8 @@ impl CallPlan {
             namespace: record.namespace.clone(),
             service: record.name.clone(),
             settings: settings.clone(),
-            is_idempotent: policy.retry().is_none_or(|retry| retry.attempts_max != 1)
-                && (call.idempotent || service.is_idempotent(call.service, call.method)),
+            allows_retries: policy.retry().is_none_or(|retry| retry.attempts_max != 1),
+            is_idempotent: service.is_idempotent(call.service, call.method),
             service_timeout: match policy.timeout_ms().unwrap_or(record.timeout_ms) {
                 0 => TIMEOUT_DEFAULT,
                 timeout_ms => Duration::from_millis(timeout_ms.into()),

@@ -15,7 +15,10 @@ use weft_proto::internal::v1::{CallHead, CallHeader, CallProtocol, StoredCall};
 use weft_proto::v1::{Error, ErrorCode};
 
 use crate::DurableCalls;
+use crate::headers::IDEMPOTENCY_KEY;
 
+/// The header with which a client allows or forbids a second run.
+const IDEMPOTENT: &str = "weft-idempotent";
 /// The name of the limit on the memory for requests.
 pub(crate) const REQUESTS_LIMIT: &str = "durable_requests_bytes_max";
 /// The name of the limit on one body.
@@ -39,7 +42,13 @@ pub(crate) struct BufferedCall {
 
 impl BufferedCall {
     pub(crate) fn new(call: &CallSpec<'_>, head: &impl Head, body: Bytes, memory: MemoryGrant) -> BufferedCall {
-        let once = call.once || head.header("weft-idempotent") == Some(b"false");
+        let once = call.once || head.header(IDEMPOTENT) == Some(b"false");
+        // A client that sends a key asks for one run, whatever the HTTP method implies.
+        let idempotent = if head.protocol() == CallProtocol::Http && head.header(IDEMPOTENCY_KEY).is_some() {
+            head.header(IDEMPOTENT) == Some(b"true")
+        } else {
+            call.idempotent
+        };
         let fields = head.fields();
         let head = CallHead {
             protocol: head.protocol().into(),
@@ -54,7 +63,7 @@ impl BufferedCall {
             service: call.service.to_owned(),
             method: call.method.to_owned(),
             client: call.client.to_owned(),
-            idempotent: call.idempotent,
+            idempotent,
             once,
             key: call.key,
             hops: call.hops,

@@ -11,6 +11,7 @@ pub(super) async fn check(nodes: &[String], bank: &Bank) -> Result<()> {
     Box::pin(queue_during_outage(nodes, bank)).await?;
     Box::pin(replays(nodes, bank)).await?;
     Box::pin(callers(nodes, bank)).await?;
+    Box::pin(idempotent_methods(&nodes[0], bank)).await?;
     Box::pin(slow_and_large_calls(nodes, bank)).await?;
     Box::pin(disabled(nodes, bank)).await
 }
@@ -108,6 +109,22 @@ async fn callers(nodes: &[String], bank: &Bank) -> Result<()> {
         ensure!(retry.is_replay(), "a retry with the same {header} got {retry:?}");
     }
     Ok(())
+}
+
+/// A PUT is retried after a failure, unless it has a key and does not allow that.
+async fn idempotent_methods(node: &str, bank: &Bank) -> Result<()> {
+    bank.configure(node, &["--attempts", "2"])?;
+    for (id, headers, runs) in [
+        ("put", &[][..], 2),
+        ("put-once", &[("Idempotency-Key", "put-once")], 1),
+        ("put-again", &[("Idempotency-Key", "put-again"), ("weft-idempotent", "true")], 2),
+    ] {
+        let body = transfer(id, json!({"status": 500}));
+        let reply = bank.site.send(node, "PUT /bank/transfers", headers, &body).await?;
+        let applied = bank.times_applied(id).await?;
+        ensure!(reply.status == 500 && applied == runs, "{id} ran {applied} times, and got {reply:?}");
+    }
+    bank.configure(node, &["--clear", "retry"])
 }
 
 async fn slow_and_large_calls(nodes: &[String], bank: &Bank) -> Result<()> {
