@@ -96,7 +96,7 @@ async fn create(
 }
 
 /// A split that was stored before `split_fallback` existed has no fallback, but a new cluster would give it one. The same holds
-/// for an idempotency window and its `not_run_statuses`.
+/// for an idempotency window and its `not_run_statuses` and `queue_ttl_ms`.
 fn with_original_defaults(service: &v1::Service) -> v1::Service {
     let mut service = service.clone();
     for policy in service.policies.iter_mut().filter(|it| !it.split.is_empty()) {
@@ -105,6 +105,9 @@ fn with_original_defaults(service: &v1::Service) -> v1::Service {
     for durable in service.policies.iter_mut().filter_map(|policy| policy.durable.as_mut()) {
         if durable.not_run_statuses.is_empty() {
             durable.not_run_statuses = vec!["none".into()];
+        }
+        if durable.queue_ttl_ms == 0 {
+            durable.queue_ttl_ms = durable.idempotency_window_ms;
         }
     }
     service

@@ -168,7 +168,8 @@ impl QueuedDelivery {
                 is_replaced = true;
                 RecordChange::Put(self.kept_for_redrive(*record).into())
             }
-            DeliveryStep::Claim | DeliveryStep::Ack | DeliveryStep::Wait => RecordChange::Keep,
+            DeliveryStep::Ack => RecordChange::put(record.and_then(|record| self.with_missing_request(record))),
+            DeliveryStep::Claim | DeliveryStep::Wait => RecordChange::Keep,
         };
         // A claim whose commit is unconfirmed must not be left behind, or the call would count as lost.
         let stored = calls.update(key, Some(read), since + 6 * STORE_TIMEOUT, &mut decide).await?;
@@ -279,6 +280,14 @@ impl QueuedDelivery {
             return durable::with_request(record, self.call.to_stored());
         }
         record
+    }
+
+    /// A client that reads a call can record its expiry, but only the queue has its request.
+    fn with_missing_request(&self, record: &KeyedCallRecord) -> Option<KeyedCallRecord> {
+        if record.request.is_some() || durable::submission_of(record, &self.id.secret).is_none() {
+            return None;
+        }
+        Some(self.kept_for_redrive(record.clone())).filter(|record| record.request.is_some())
     }
 
     fn group_settings<'v>(&self, view: &'v ClusterView) -> Option<&'v GroupSettings> {

@@ -1,4 +1,4 @@
-//! Lists and redrives the queued calls that have failed or whose outcome is unknown.
+//! Lists and redrives the queued calls that have failed or expired, or whose outcome is unknown.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ const PAGE_CALLS_MAX: usize = 50;
 const PAGE_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl DurableCalls {
-    /// Returns one page of a service's failed and unknown calls.
+    /// Returns one page of a service's failed, expired and unknown calls.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`, `UNKNOWN_SERVICE`, or `FAILED_PRECONDITION` if the service has no queue.
@@ -138,7 +138,7 @@ impl DurableCalls {
         }))
     }
 
-    /// Queues a failed or unknown call again. A retry completes a redrive that was interrupted.
+    /// Queues a failed, expired or unknown call again. A retry completes a redrive that was interrupted.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`, `NOT_FOUND`, or `FAILED_PRECONDITION` if the call is in another state or its request was not kept.
@@ -176,8 +176,11 @@ impl DurableCalls {
                 }
                 _ if record.redrive == redrive => {}
                 _ => {
-                    let reason =
-                        if durable::has_failed(&record) { "its request was not kept" } else { "it has not failed" };
+                    let reason = if durable::has_failed(&record) {
+                        "its request was too large to keep, or has not left the queue yet"
+                    } else {
+                        "it has not failed"
+                    };
                     return Err(error(ErrorCode::FailedPrecondition, format!("the call cannot be redriven: {reason}")));
                 }
             }

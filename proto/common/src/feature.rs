@@ -128,6 +128,8 @@ features! {
     RecordedFiles = 7,
     /// An opaque token does not select the record of an idempotency key. Older nodes would not find the record.
     CallKeyOwners = 7,
+    /// The registry gives a new idempotency window a time to live for its queued calls.
+    DefaultQueueTtl = 7,
     /// The registry stores whether access control is enforced.
     ClusterAccessMode = 7,
     /// A consumer group belongs to its creator, and roles can name groups.

@@ -55,10 +55,10 @@ pub struct Call {
     /// Cancel a queued call that has not started.
     #[arg(long, value_name = "ID", conflicts_with_all = ["method", "data", "is_async"])]
     pub cancel: Option<String>,
-    /// List a service's queued calls that have failed or whose outcome is unknown, as one JSON object per line.
+    /// List a service's queued calls that have failed or expired, or whose outcome is unknown, as one JSON object per line.
     #[arg(long, value_name = "SERVICE", conflicts_with_all = ["method", "data", "is_async", "get", "cancel"])]
     pub list_failed: Option<String>,
-    /// Queue failed or unknown calls again. A call whose outcome is unknown may then run twice.
+    /// Queue failed, expired or unknown calls again. A call whose outcome is unknown may then run twice.
     #[arg(long, value_name = "ID", num_args = 1..)]
     #[arg(conflicts_with_all = ["method", "data", "is_async", "get", "cancel", "list_failed"])]
     pub redrive: Vec<String>,

@@ -204,6 +204,8 @@ pub const CALL_RESPONSES_BYTES_MAX: u64 = 256 << 20;
 pub const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
 /// The longest idempotency window, and the longest wait of a queued call: 30 days.
 pub const IDEMPOTENCY_WINDOW_MS_MAX: u32 = 30 * 24 * 3_600_000;
+/// The time to live of queued calls that a new idempotency window gets: 7 days.
+pub const QUEUE_TTL_MS_DEFAULT: u32 = 7 * 24 * 3_600_000;
 /// The default number of idempotency keys that one service keeps.
 pub const IDEMPOTENCY_KEYS_DEFAULT: u32 = 2_000_000;
 /// Maximum number of headers that identify the caller of a durable call.

@@ -100,6 +100,8 @@ pub fn ttl_s(record: &KeyedCallRecord) -> u32 {
             submission.expires_ms.saturating_sub(record.written_ms).max(CALL_CLAIM_LEASE_MS.into())
         }
         (CallState::Running, None) => CALL_CLAIM_LEASE_MS.into(),
+        // An operator has as long to redrive a call as the service had to take it.
+        (_, Some(submission)) if has_failed(record) => submission.expires_ms.saturating_sub(submission.submitted_ms),
         _ => 0,
     };
     u32::try_from((until_end_ms.unsigned_abs() + u64::from(record.window_ms)).div_ceil(1_000)).unwrap_or(u32::MAX)
@@ -218,9 +220,10 @@ pub fn attempts_left(record: &KeyedCallRecord) -> u32 {
     QUEUED_ATTEMPTS_MAX.saturating_sub(attempts(record)).max(1)
 }
 
-/// Returns whether a record is that of a queued call which has failed or whose outcome is unknown.
+/// Returns whether a record is that of a queued call which has failed or expired, or whose outcome is unknown.
 pub fn has_failed(record: &KeyedCallRecord) -> bool {
-    record.submission.is_some() && matches!(record.state(), CallState::Failed | CallState::OutcomeUnknown)
+    record.submission.is_some()
+        && matches!(record.state(), CallState::Failed | CallState::Expired | CallState::OutcomeUnknown)
 }
 
 /// Adds the request to the record of a failed call, if it fits. The queue deletes its own copy.

@@ -135,6 +135,14 @@ fn a_record_outlasts_its_call_by_the_window() {
 }
 
 #[test]
+fn an_expired_call_can_be_redriven_for_as_long_as_it_has_waited() {
+    let record = with_request(expired(&queued(), EXPIRES).expect("its time is up"), StoredCall::default());
+    assert_eq!((record.state(), ttl_s(&record)), (CallState::Expired, 62));
+    let again = redriven(&record, 9, EXPIRES).expect("the call has failed");
+    assert_eq!(on_delivery(Some(&again), &SECRET, false, false, EXPIRES), DeliveryStep::Claim);
+}
+
+#[test]
 fn stored_records_keep_their_bytes() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let submission = CallSubmission {

@@ -182,3 +182,31 @@ async fn shorter_window(shared: WorkloadContext) -> turmoil::Result {
 fn accepted_calls_outlast_a_shorter_window_and_are_reported_while_they_wait() {
     run_scenario(Plan::calm(604), shorter_window);
 }
+
+async fn long_outage(shared: WorkloadContext) -> turmoil::Result {
+    let short_window = DurableCalls { idempotency_window_ms: 1_000, ..DurableCalls::default() };
+    let client = service::start(&shared, short_window.clone()).await?;
+    shared.phase.send_replace(Phase::Storm);
+    let waiting = submit(&client, [Transfer::new(0).queued(0)]).await?;
+    client.services().update(service::settings(DurableCalls { queue_ttl_ms: 12_000, ..short_window })).await?;
+    sleep(ms(500)).await;
+    let expiring = submit(&client, (1..3).map(|key| Transfer::new(key).queued(key))).await?;
+    // A client records the expiry of the first call, and the worker that of the second.
+    expect_state(&client, &expiring[..1], CallState::Expired).await?;
+    sleep(ms(7_000)).await;
+    assert_eq!(client.calls().list_failed(SERVICE).await?.len(), 2);
+
+    service::register(&shared).await;
+    expect_state(&client, &waiting, CallState::Completed).await?;
+    for id in expiring {
+        client.calls().redrive(&id).await?;
+        expect_state(&client, &[id], CallState::Completed).await?;
+    }
+    assert_eq!([0, 1, 2].map(|key| service::runs(&shared, key)), [1, 1, 1]);
+    Ok(())
+}
+
+#[test]
+fn queued_calls_outlast_their_window_and_expired_ones_can_be_redriven() {
+    run_scenario(Plan::calm(608), long_outage);
+}

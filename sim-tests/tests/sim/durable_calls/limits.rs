@@ -24,7 +24,8 @@ fn code<T>(result: Result<T, weft_sdk::Error>) -> Option<ErrorCode> {
 }
 
 async fn full_service(shared: WorkloadContext) -> turmoil::Result {
-    let durable = DurableCalls { idempotency_window_ms: 5_000, keys_max: 8, ..DurableCalls::default() };
+    let durable =
+        DurableCalls { idempotency_window_ms: 5_000, queue_ttl_ms: 2_000, keys_max: 8, ..DurableCalls::default() };
     let client = service::start(&shared, durable).await?;
     shared.phase.send_replace(Phase::Storm);
     let unsent = service::call(&shared.servers[0], Transfer::new(0), None, ms(20_000)).await?;
@@ -32,7 +33,7 @@ async fn full_service(shared: WorkloadContext) -> turmoil::Result {
     let queued = client.calls().submit_request(Transfer::new(100).queued(0)).await?;
     assert_eq!(client.calls().wait(&queued.id, ms(6_000)).await?.state(), CallState::Expired);
     service::register(&shared).await;
-    sleep(ms(6_000)).await;
+    sleep(ms(12_000)).await;
     assert_eq!(code(client.calls().get(&queued.id).await), Some(ErrorCode::NotFound), "its window has ended");
     assert_eq!(service::runs(&shared, 100), 0);
 

@@ -132,7 +132,7 @@ pub struct PolicyFlags {
     /// Whether calls can be queued. If off, `Prefer: respond-async` is left to the instance. Default: on.
     #[arg(long, value_enum, help_heading = DURABLE)]
     pub queue: Option<Switch>,
-    /// How long a queued call may wait before it expires: 1s to 30d. Default: the idempotency window.
+    /// How long a queued call may wait before it expires: 1s to 30d. Default for a new window: 7d.
     #[arg(long, value_name = "TIME", value_parser = parse_millis, help_heading = DURABLE)]
     pub queue_ttl: Option<u32>,
 }

@@ -9,13 +9,14 @@ use weft_cluster_base::Feature;
 use weft_cluster_base::errors::over;
 use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
-use weft_proto::v1::{Balance, Error, ErrorCode, Policy};
+use weft_proto::v1::{Balance, DurableCalls, Error, ErrorCode, Policy};
 
 pub use subsets::check_subsets;
 
 use crate::policy;
 use crate::policy::{MethodPattern, POLICIES_MAX};
 use crate::registry::apply::invalid;
+use crate::registry::limits::QUEUE_TTL_MS_DEFAULT;
 use crate::registry::names::{self, shown};
 
 /// Maximum encoded size of the policies of one service.
@@ -60,6 +61,9 @@ pub(super) fn updated(
         if level >= Feature::DurableCallRules.level() {
             fill_not_run_statuses(record, policy);
         }
+        if level >= Feature::DefaultQueueTtl.level() {
+            fill_queue_ttl(record, policy);
+        }
     }
     policies.retain_mut(drop_defaults);
     policies.sort_by(|first, second| first.method.cmp(&second.method));
@@ -92,8 +96,7 @@ fn split_fallback(record: &ServiceRecord, policy: &Policy, level: u32) -> Option
 fn fill_not_run_statuses(record: &ServiceRecord, policy: &mut Policy) {
     let Some(durable) = &mut policy.durable else { return };
     let default = policy::default_not_run_statuses(&record.name);
-    let stored = record.policies.iter().find(|it| is_same_method(&record.grpc_services, &it.method, &policy.method));
-    let predates_list = stored.and_then(|it| it.durable.as_ref()).is_some_and(|it| it.not_run_statuses.is_empty());
+    let predates_list = stored_window(record, &policy.method).is_some_and(|it| it.not_run_statuses.is_empty());
 
     if durable.idempotency_window_ms == 0 {
         // The default alone must not keep the section from being removed.
@@ -103,6 +106,25 @@ fn fill_not_run_statuses(record: &ServiceRecord, policy: &mut Policy) {
     } else if durable.not_run_statuses.is_empty() && !predates_list {
         durable.not_run_statuses = default;
     }
+}
+
+/// Gives a window the default time to live of queued calls, unless it is stored without one: its calls may not be meant to run late.
+fn fill_queue_ttl(record: &ServiceRecord, policy: &mut Policy) {
+    let Some(durable) = &mut policy.durable else { return };
+    let predates_default = stored_window(record, &policy.method).is_some_and(|it| it.queue_ttl_ms == 0);
+
+    if durable.idempotency_window_ms == 0 {
+        // The default alone must not keep the section from being removed.
+        if durable.queue_ttl_ms == QUEUE_TTL_MS_DEFAULT {
+            durable.queue_ttl_ms = 0;
+        }
+    } else if durable.queue_ttl_ms == 0 && !predates_default {
+        durable.queue_ttl_ms = QUEUE_TTL_MS_DEFAULT;
+    }
+}
+
+fn stored_window<'a>(record: &'a ServiceRecord, method: &str) -> Option<&'a DurableCalls> {
+    record.policies.iter().find(|it| is_same_method(&record.grpc_services, &it.method, method))?.durable.as_ref()
 }
 
 /// Returns whether two values of `Policy::method` select the same calls of a service with these gRPC service names.

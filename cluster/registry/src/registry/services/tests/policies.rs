@@ -335,6 +335,25 @@ fn the_topics_of_durable_calls_follow_the_longest_window() {
 }
 
 #[test]
+fn only_new_windows_keep_queued_calls_for_a_week() {
+    let window = |method: &str, idempotency_window_ms| {
+        let durable = weft_proto::v1::DurableCalls { idempotency_window_ms, ..Default::default() };
+        Policy { durable: Some(durable), ..on(method) }
+    };
+    let mut log = cart();
+    log.0.level = 6;
+    log.ok(replace(vec![window("", 60_000)]));
+
+    log.0.level = 7;
+    log.ok(replace(vec![window("", 9_000), window("Get", 9_000)]));
+    let policies = stored(&log);
+    let ttls: Vec<u32> = policies.iter().flat_map(|it| &it.durable).map(crate::registry::queue_ttl_ms).collect();
+    assert_eq!(ttls, [9_000, 604_800_000]);
+    log.ok(edit(CART, window("Get", 0), &["durable.idempotency_window_ms"]));
+    assert_eq!(stored(&log).len(), 1);
+}
+
+#[test]
 fn only_new_windows_get_the_default_statuses_of_calls_that_did_not_run() {
     let window = |method: &str, idempotency_window_ms, statuses: &[&str]| {
         let not_run_statuses = statuses.iter().map(|status| (*status).to_owned()).collect();
