@@ -94,6 +94,7 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ),
     ("GroupRecord", "created_ms", CREATION_TIME),
     ("ServiceRecord", "declaration", "service discovery declares the service again"),
+    ("ServiceRecord", "thrift_sessions", "follows from the restored settings and the instances' registrations"),
     ("ScheduleRecord", "id", INTERNAL_ID),
     ("ScheduleRecord", "since_ms", "ticks between the backup and the restore are skipped"),
     ("ScheduleRecord", "partitions", "a restored schedule uses the topic's current partition count"),

@@ -6,7 +6,8 @@ def tell(story):
     for weight in [1, 2, 3]:
         port = story.port + 90 + weight
         story.serve(f"python3 server.py {port} cart-{weight}")
-        story.run(f"weft service register thrift:Cart --address 127.0.0.1:{port} --weight {weight}", "it is healthy")
+        pooled = "--metadata thrift-connections=pooled"
+        story.run(f"weft service register thrift:Cart --address 127.0.0.1:{port} --weight {weight} {pooled}", "it is healthy")
 
     story.say("Round-robin ignores the weights.")
     story.run("weft service configure thrift:Cart --balance round-robin")

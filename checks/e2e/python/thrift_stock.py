@@ -1,4 +1,4 @@
-"""Calls stock Apache Thrift servers, registered with default settings, through two nodes.
+"""Calls stock Apache Thrift servers, registered without their format, through two nodes.
 
 Prints one line {"case", "passed", "why"} per case. Clients connect to one node, and the servers' home is another.
 """
@@ -50,7 +50,7 @@ TRANSPORTS = {
     "framed,zlib": lambda io: TTransport.TFramedTransport(TRANSPORTS["zlib"](io)),
     "zlib-in-frames": lambda io: TZlibTransport.TZlibTransport(TTransport.TFramedTransport(io)),
 }
-SESSION = ("--metadata", "thrift-connections=session")
+POOLED = ("--metadata", "thrift-connections=pooled")
 HEADERS_ONLY = [THeaderTransport.THeaderClientType.HEADERS]
 HEADERS_OR_FRAMED = [*HEADERS_ONLY, THeaderTransport.THeaderClientType.FRAMED_BINARY]
 
@@ -172,8 +172,8 @@ def check_notes(client, send):
 def concurrent_clients(cluster, service, kind):
     """One server is registered as two services with different homes, so two nodes compete for its threads."""
     port = start(kind, hello.Processor(Handler()))
-    cluster.register(service, port)
-    cluster.register(f"{service}Local", port, node=cluster.args.node)
+    cluster.register(service, port, *POOLED)
+    cluster.register(f"{service}Local", port, *POOLED, node=cluster.args.node)
 
     def run(number):
         with cluster.client(service + "Local" * (number % 2)) as client:
@@ -185,13 +185,13 @@ def concurrent_clients(cluster, service, kind):
 
 
 def oneway_order(cluster, service, kind):
-    cluster.register(service, start(kind, hello.Processor(Handler())))
+    cluster.register(service, start(kind, hello.Processor(Handler())), *POOLED)
     with cluster.client(service) as client:
         check_notes(client, client.note)
 
 
 def oneway_as_go_sends_it(cluster, service):
-    cluster.register(service, start("TSimpleServer", hello.Processor(Handler())))
+    cluster.register(service, start("TSimpleServer", hello.Processor(Handler())), *POOLED)
     cluster.weft(cluster.args.home, "service", "configure", f"thrift:{service}", "--oneway", "note")
     cluster.wait_for(service, "oneway methods")
     with cluster.client(service) as client:
@@ -209,7 +209,7 @@ def health_check_shares_the_only_thread(cluster, service):
 
     handler = Handler()
     handler.say = say
-    cluster.register(service, start("TSimpleServer", hello.Processor(handler)), "--check", "thrift:say")
+    cluster.register(service, start("TSimpleServer", hello.Processor(handler)), *POOLED, "--check", "thrift:say")
     with cluster.client(service) as client:
         client.say("", "tea")
         checked.clear()
@@ -274,7 +274,7 @@ def session_state(cluster, service, kind):
         processor.registerProcessor(service + name, hello.Processor(handler))
     port = start(kind, processor)
     for name in "AB":
-        cluster.register(service + name, port, *SESSION)
+        cluster.register(service + name, port)
     with cluster.client(f"{service}A") as alice, cluster.client(f"{service}A") as guest:
         alice.say("login", "alice")
         # Longer than a pooled connection stays open.
@@ -288,7 +288,7 @@ def cases():
     yield session_state, "TThreadedServer"
     for transport in ("zlib", "framed,zlib", "zlib-in-frames"):
         yield zlib_server, transport, ()
-        yield zlib_server, transport, SESSION
+        yield zlib_server, transport, POOLED
     for kind in ("TSimpleServer", "TThreadPoolServer", "TThreadedServer", "TNonblockingServer"):
         yield concurrent_clients, kind
         yield oneway_order, kind

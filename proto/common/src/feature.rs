@@ -130,6 +130,8 @@ features! {
     CallKeyOwners = 7,
     /// The registry gives a new idempotency window a time to live for its queued calls.
     DefaultQueueTtl = 7,
+    /// The registry stores whether a Thrift service has sessions, and gives them to new ones.
+    DefaultThriftSessions = 7,
     /// The registry stores whether access control is enforced.
     ClusterAccessMode = 7,
     /// A consumer group belongs to its creator, and roles can name groups.

@@ -256,7 +256,9 @@ pub(super) async fn register(shared: WorkloadContext, instances: Vec<IpAddr>) {
         let address = format!("{instance}:{PORT}");
         let mut builder =
             client.services().instance(&service, &address).thrift(wire_format.clone()).ttl(Duration::ZERO);
-        if shared.plan.thrift_sessions {
+        if !shared.plan.thrift_sessions {
+            builder = builder.metadata("thrift-connections", "pooled");
+        } else if shared.plan.feature_level < weft_cluster_base::Feature::DefaultThriftSessions.level() {
             builder = builder.metadata("thrift-connections", "session");
         }
         shared.deployed(number, &service, &address, &builder);

@@ -37,8 +37,9 @@ impl Instances {
         let instances = Instances::default();
         let thrift = format!("thrift:{THRIFT}");
         let sessions = format!("thrift:{THRIFT_SESSIONS}");
-        let sessions = [&sessions, "--thrift", "binary,header", "--metadata", "thrift-connections=session"];
-        for service in [&[GRPC][..], &["http:vault"], &[&thrift, "--thrift", "binary,header"], &sessions] {
+        let pooled = [&thrift, "--thrift", "binary,header", "--metadata", "thrift-connections=pooled"];
+        let sessions = [&sessions, "--thrift", "binary,header"];
+        for service in [&[GRPC][..], &["http:vault"], &pooled, &sessions] {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             let address = listener.local_addr()?.to_string();
             let noting = instances.clone();

@@ -96,7 +96,11 @@ impl TestService<'_> {
     /// Registers an instance. Successive instances get different home nodes.
     pub(super) fn register(&mut self, server: &str, address: &str) -> Result<()> {
         let version = format!("version={}", server.split('-').next().unwrap_or(server));
-        self.weft(self.instances, "register", &["--address", address, "--metadata", &version])?;
+        let mut arguments = vec!["--address", address, "--metadata", &version];
+        if self.call.protocol == Protocol::Thrift {
+            arguments.push("--metadata=thrift-connections=pooled");
+        }
+        self.weft(self.instances, "register", &arguments)?;
         self.instances += 1;
         Ok(())
     }

@@ -142,7 +142,8 @@ fn register(node: &str, service: &str, address: &str) -> Result<()> {
     let service = name_of(service);
     let began = Instant::now();
     loop {
-        match weft(&["--server", node, "service", "register", &service, "--address", address]) {
+        let pooled = "--metadata=thrift-connections=pooled";
+        match weft(&["--server", node, "service", "register", &service, "--address", address, pooled]) {
             Ok(output) if output.contains("it is healthy") => return Ok(()),
             output if began.elapsed() > CALLABLE_MAX => bail!("{service} at {address}: {output:?}"),
             _ => {}

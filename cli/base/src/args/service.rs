@@ -94,8 +94,8 @@ pub struct RegisterService {
     /// Availability zone of the instance. Default: the zone of its home node.
     #[arg(long)]
     pub zone: Option<String>,
-    /// Metadata entry, such as version=v2, which selects the instance for subsets. Repeatable. For a Thrift server,
-    /// thrift-connections=session gives each client connection its own server connection.
+    /// Metadata entry, such as version=v2, which selects the instance for subsets. Repeatable. For a Thrift service,
+    /// thrift-connections=pooled balances each call, and =session (the default for a new service) each client connection.
     #[arg(long = "metadata", value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub metadata: Vec<(String, String)>,
     /// Thrift services: comma-separated protocol (binary, compact or json), transport (framed, unframed, header,

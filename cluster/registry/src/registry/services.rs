@@ -220,6 +220,7 @@ impl State {
         instance.registered_ms = self.log_time.0;
         let before = self.instance(InstanceId(instance.id)).filter(|before| before.healthy == instance.healthy);
         instance.health_since_ms = before.map_or_else(|| self.health_changes_at(), |before| before.health_since_ms);
+        record.thrift_sessions = self.resolve_thrift_sessions(&record, Some(&instance));
         self.put_service(record);
         self.insert_instance(instance.clone());
         Ok(Outcome::Instance(instance))

@@ -1,12 +1,15 @@
-//! How the clients of a Thrift instance use its connections, and the settings that sessions exclude.
+//! How the clients of a Thrift service use its connections, and the settings that sessions exclude.
+//!
+//! A new service has sessions, because its servers may keep a login on a connection. A registration that names a mode changes that, and
+//! so does a setting that needs each call to be balanced.
 
 use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_proto::v1::{Balance, Error, Policy};
 
-use super::State;
 use super::apply::{failed_precondition, invalid};
 use super::names::{THRIFT, shown};
+use super::{Service, State};
 
 /// The metadata key that selects the mode.
 const KEY: &str = "thrift-connections";
@@ -41,6 +44,29 @@ impl ThriftConnections {
 }
 
 impl State {
+    /// Returns whether each client connection to a service gets its own server connection.
+    pub fn uses_thrift_sessions(&self, service: &Service) -> bool {
+        let record = service.record();
+        record.thrift_sessions
+            || (record.grpc_services.iter().any(|name| name.starts_with(THRIFT))
+                && self.instances_of(service).any(|instance| is_for_sessions(instance)))
+    }
+
+    /// Returns `thrift_sessions` for a record that is about to be stored. `registered` is the instance whose registration changes it.
+    pub(super) fn resolve_thrift_sessions(&self, record: &ServiceRecord, registered: Option<&InstanceRecord>) -> bool {
+        if !record.name.starts_with(THRIFT) || !self.supports(Feature::DefaultThriftSessions) {
+            return false;
+        }
+        if let Some(instance) = registered.filter(|instance| instance.metadata.contains_key(KEY)) {
+            return is_for_sessions(instance);
+        }
+        let is_new = self.service(&record.namespace, &record.name).is_none();
+        let balances_calls = reason_for_pooling(record).is_some()
+            || !record.idempotent_methods.is_empty()
+            || !record.call_keys.is_empty();
+        (is_new || record.thrift_sessions) && !balances_calls
+    }
+
     /// Rejects settings that need pooled connections, if one of `instances` is registered for sessions.
     pub(super) fn check_thrift_sessions<'a>(
         &self,
@@ -52,7 +78,7 @@ impl State {
             return Ok(());
         }
         let Some(reason) = reason_for_pooling(service) else { return Ok(()) };
-        match instances.into_iter().find(|it| ThriftConnections::of(name, it) == Ok(ThriftConnections::Session)) {
+        match instances.into_iter().find(|instance| is_for_sessions(instance)) {
             None => Ok(()),
             Some(instance) => Err(failed_precondition(format!(
                 "instance {} of {name} has {KEY}=session, so all calls of a client go to one connection, but {reason}: remove \
@@ -61,6 +87,10 @@ impl State {
             ))),
         }
     }
+}
+
+fn is_for_sessions(instance: &InstanceRecord) -> bool {
+    ThriftConnections::of(THRIFT, instance) == Ok(ThriftConnections::Session)
 }
 
 fn reason_for_pooling(service: &ServiceRecord) -> Option<&'static str> {

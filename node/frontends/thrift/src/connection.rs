@@ -309,11 +309,11 @@ impl ThriftConnection<'_> {
             return self.call_builtin(api, caller, routed, head, &arguments).await.map(Dispatched::Response);
         }
 
-        let uses_sessions = || frontend.calls.uses_sessions(routed.namespace(), routed.service());
-        if !uses_sessions() {
+        let may_use_sessions = || frontend.calls.may_use_sessions(routed.namespace(), routed.service());
+        if !may_use_sessions() {
             match self.proxy(caller.clone(), routed, arguments.clone()).await {
                 // This node learned of the service's instances only while the call waited for one.
-                Err(CallError::Failed(failed)) if failed.not_sent && uses_sessions() => {}
+                Err(CallError::Failed(failed)) if failed.not_sent && may_use_sessions() => {}
                 outcome => return outcome.map(Dispatched::Response),
             }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::{Service, ThriftConnections, names};
+use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, Budget, Subsets};
 
@@ -139,10 +139,7 @@ impl BalancerPools {
         let subsets = subsets_of(&members[..callable]);
         let fallback_subsets = (callable < members.len()).then(|| subsets_of(&members));
         let limits = ServiceLimits::new(service, &state.overload, &state.meter);
-        let uses_sessions = service.record().grpc_services.iter().any(|name| name.starts_with(names::THRIFT))
-            && view.registry.instances_of(service).any(|instance| {
-                matches!(ThriftConnections::of(names::THRIFT, instance), Ok(ThriftConnections::Session))
-            });
+        let uses_sessions = view.registry.uses_thrift_sessions(service);
         BalancerPool {
             view: view.clone(),
             service: service.clone(),

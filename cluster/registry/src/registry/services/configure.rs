@@ -87,7 +87,8 @@ impl State {
             None if self.services_total >= SERVICES_MAX => return Err(full("services", SERVICES_MAX)),
             None => new_record(command)?,
         };
-        let record = configured(previous.clone(), command, Some(self.log_time), self.level)?;
+        let mut record = configured(previous.clone(), command, Some(self.log_time), self.level)?;
+        record.thrift_sessions = self.resolve_thrift_sessions(&record, None);
         self.check_total_sizes(&previous, &record)?;
         self.check_subset_instances(known, &record, command)?;
         self.check_slots_total(&record)?;

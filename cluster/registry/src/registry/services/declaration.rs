@@ -75,6 +75,7 @@ impl State {
             record.grpc_services.push(name.clone());
         }
         record.declaration = Some(declaration.clone());
+        record.thrift_sessions = self.resolve_thrift_sessions(&record, None);
 
         self.forget_names(namespace, name);
         self.put_service(record);

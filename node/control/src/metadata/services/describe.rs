@@ -45,6 +45,7 @@ pub(super) fn description(view: &ClusterView, known: &Service) -> v1::ServiceDes
     v1::ServiceDescription {
         service: Some(service(view, known.record(), Some(known))),
         instances,
+        thrift_sessions: view.registry.uses_thrift_sessions(known),
         ..Default::default()
     }
 }

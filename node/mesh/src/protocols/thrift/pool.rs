@@ -84,7 +84,8 @@ impl Protocol for ThriftPool {
     }
 
     fn has_detected_state(&self) -> bool {
-        self.mode == ThriftConnections::Session
+        // Every node opens its clients' sessions itself, and needs the instance's format for that.
+        true
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {

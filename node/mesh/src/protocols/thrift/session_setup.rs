@@ -38,13 +38,14 @@ pub(super) fn can_carry_session(format: &ThriftInstance) -> bool {
 }
 
 impl CallProxy<ThriftPool> {
-    /// Returns whether a service's clients get sessions.
-    pub fn uses_sessions(&self, namespace: &str, service: &str) -> bool {
+    /// Returns whether a service's clients get sessions, or this node does not know the service yet.
+    pub fn may_use_sessions(&self, namespace: &str, service: &str) -> bool {
         let view = self.router.view.borrow().clone();
-        self.router.balancer_pools.get(&view, namespace, service).is_ok_and(|rotation| rotation.uses_sessions)
+        self.router.balancer_pools.get(&view, namespace, service).ok().is_none_or(|rotation| rotation.uses_sessions)
     }
 
-    /// Opens a session for a client's first call, without sending that call. Returns `None` if the instance uses HTTP.
+    /// Opens a session for a client's first call, without sending that call. Returns `None` if the service has no sessions, or
+    /// the instance uses HTTP.
     ///
     /// # Errors
     /// Fails if the call is denied, or no instance can be reached. The call is then recorded as failed.
@@ -89,7 +90,15 @@ impl CallProxy<ThriftPool> {
             if view.enforces_access {
                 router.authorize(&view, call, head.path())?;
             }
-            let rotation = router.balancer_pools.get(&view, call.namespace, call.service)?;
+            let rotation = match router.balancer_pools.get(&view, call.namespace, call.service) {
+                Ok(rotation) if rotation.uses_sessions => rotation,
+                Ok(_) => return Ok(None),
+                Err(unknown) => {
+                    let mut client = ResponseBuffer::<ThriftPool>::new();
+                    router.wait_for_instance(&view, call, &mut wait, unknown, &mut client).await?;
+                    continue;
+                }
+            };
             *last_rotation = Some(rotation.clone());
             let turn = *session_number.get_or_insert_with(|| rotation.state.sessions.fetch_add(1, Ordering::Relaxed));
             let plan = RetryPlan::new(None, false, router.shared.config.attempts_max);
@@ -149,7 +158,7 @@ impl CallProxy<ThriftPool> {
             if addresses.iter().any(is_host_scoped) {
                 let message = format!(
                     "{} is local to the host of node {}, but a session connects from the client's node: register an address \
-                     that all nodes reach",
+                     that all nodes reach, or a stateless server with the metadata thrift-connections=pooled",
                     pool.endpoint,
                     view.name_of(member.home)
                 );

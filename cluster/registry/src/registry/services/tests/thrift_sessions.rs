@@ -42,6 +42,36 @@ fn sessions_and_settings_that_need_pooling_are_rejected_in_either_order() {
     }
 }
 
+fn has_sessions(log: &Log) -> bool {
+    log.0.uses_thrift_sessions(log.0.service("", STORE).expect("it is registered"))
+}
+
+#[test]
+fn a_new_service_has_sessions_until_balancing_per_call_is_declared() {
+    for declaration in [register("pooled"), register("shared"), configure(Balance::Unspecified, Vec::new())] {
+        let mut log = Log::bootstrapped_at(7);
+        log.put(STORE, &[], "h:2");
+        assert!(has_sessions(&log));
+        log.ok(declaration);
+        log.put(STORE, &[], "h:1");
+        assert!(!has_sessions(&log), "a registration without a mode changes nothing");
+    }
+}
+
+#[test]
+fn a_stored_service_keeps_its_mode_and_sessions_outlast_the_instance_that_declared_them() {
+    let mut log = Log::bootstrapped_at(6);
+    log.put(STORE, &[], "h:2");
+    log.0.level = 7;
+    log.put(STORE, &[], "h:3");
+    assert!(!has_sessions(&log));
+
+    log.ok(register("session"));
+    let declaring = log.ids(STORE)[0];
+    log.ok(remove(declaring, 0));
+    assert!(has_sessions(&log));
+}
+
 #[test]
 fn sessions_accept_limits() {
     let mut log = Log::bootstrapped_at(6);
