@@ -22,7 +22,12 @@ pub(super) async fn set_service(
 pub(crate) async fn reset_service(client: &Client, name: &str) -> Result<(), Refusal> {
     let service =
         v1::Service { name: name.to_owned(), balance: v1::Balance::LeastRequest.into(), ..Default::default() };
-    let request = v1::ConfigureServiceRequest { set_policies: true, set_routes: false, ..request(&service, None) };
+    let request = v1::ConfigureServiceRequest {
+        set_policies: true,
+        set_routes: false,
+        allow_empty_subsets: true,
+        ..request(&service, None)
+    };
     client.services().update(request).await.map(drop)
 }
 

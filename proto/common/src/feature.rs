@@ -132,6 +132,8 @@ features! {
     DefaultQueueTtl = 7,
     /// The registry stores whether a Thrift service has sessions, and gives them to new ones.
     DefaultThriftSessions = 7,
+    /// The registry rejects a change that gives real calls to the instances that calls were mirrored to.
+    FormerMirrorChecks = 7,
     /// The registry stores whether access control is enforced.
     ClusterAccessMode = 7,
     /// A consumer group belongs to its creator, and roles can name groups.

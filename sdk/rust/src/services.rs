@@ -134,6 +134,7 @@ impl Services {
             timeout_ms: Some(0),
             set_oneway_methods: true,
             set_policies: true,
+            allow_empty_subsets: true,
             ..Default::default()
         };
         self.send_settings(reset).await?;

@@ -1,7 +1,6 @@
 //! The `[[services]]` entries of a file.
 
 use bytes::Bytes;
-use weft_cluster_registry::policy::released_mirror_warning;
 use weft_cluster_registry::registry::{Service, State, names};
 use weft_declarative::syntax::{List, Optional, Text};
 use weft_declarative::{Entries, Fields, Section, ServiceSettings, check_descriptors, write_section};
@@ -103,10 +102,6 @@ impl Resource for ServiceEntry {
             descriptors: descriptors.unwrap_or_default(),
             ..self.settings.command(current)
         };
-        if let Some(service) = service.filter(|_| command.set_policies) {
-            let instances = context.registry.instances_of(service).map(|it| (it.address.as_str(), &it.metadata));
-            context.warnings.extend(released_mirror_warning(&current.policies, &command.policies, instances));
-        }
         Ok(vec![Command::ConfigureService(command)])
     }
 }

@@ -4,7 +4,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::Value;
 use weft_cli_base::args::{PolicyFlags, PolicySection, Switch};
 use weft_cli_base::failure::Failure;
-use weft_cluster_registry::policy::released_mirror_warning;
+use weft_cluster_registry::registry::names::THRIFT;
 use weft_cluster_routing::route::describe_policy;
 use weft_sdk::{
     CircuitBreaker, Client, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, KeyOwnership, OutlierDetection,
@@ -161,20 +161,25 @@ fn section_field(section: PolicySection) -> &'static str {
     }
 }
 
-/// Sends a change. Warns if it gives real calls to instances that were mirrors, which often lack production data.
+/// Sends a change. Warns if it ends the sessions of a Thrift service.
 pub(super) async fn update(client: &Client, request: ConfigureServiceRequest) -> Result<Service, weft_sdk::Error> {
-    let may_end_mirror = request.set_policies || request.policy_fields.iter().any(|it| it == "mirror" || it == "*");
-    // Any failure to read the service is also one of the change, which reports it.
-    let before = if may_end_mirror { client.services().describe(&request.service).await.ok() } else { None };
+    let name = request.service.clone();
+    let had_sessions = has_thrift_sessions(client, &name).await == Some(true);
     let service = client.services().update(request).await?;
-    if let Some(before) = before {
-        let policies = before.service.unwrap_or_default().policies;
-        let instances = before.instances.iter().map(|instance| (instance.address.as_str(), &instance.metadata));
-        if let Some(warning) = released_mirror_warning(&policies, &service.policies, instances) {
-            eprintln!("weft: warning: {warning}");
-        }
+    if had_sessions && has_thrift_sessions(client, &name).await == Some(false) {
+        eprintln!(
+            "weft: warning: each call to {name} is now balanced on its own; if its servers keep a login or other state on a \
+             connection, register them with --metadata thrift-connections=session"
+        );
     }
     Ok(service)
+}
+
+async fn has_thrift_sessions(client: &Client, service: &str) -> Option<bool> {
+    if !service.starts_with(THRIFT) {
+        return None;
+    }
+    Some(client.services().describe(service).await.ok()?.thrift_sessions)
 }
 
 /// Returns one line for each section of each policy.

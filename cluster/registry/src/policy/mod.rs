@@ -14,7 +14,7 @@ pub(crate) use not_run::{default_not_run_statuses, not_run_status_names};
 pub use pattern::{CallTarget, MethodPattern, PatternError};
 pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
 pub(crate) use subset::selects;
-pub use subset::{SubsetError, in_subset, parse_subset, released_mirror_warning, subset_name, subsets};
+pub use subset::{SubsetError, in_subset, parse_subset, subset_name, subsets};
 
 use crate::registry::Service;
 

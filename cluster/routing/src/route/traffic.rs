@@ -105,10 +105,15 @@ impl Subsets {
             let members = members(&|it| in_subset(subset, it) && (has_only_mirrors || !is_mirror(it)));
             (subset.clone(), SubsetMembers { hash: key_hash(subset_name(subset).as_bytes()), ..members })
         };
+        // A header route's subset is a canary, unless the service has no other instances.
+        let routes = record.policies.iter().flat_map(|policy| &policy.header_routes);
+        let routed: Vec<&Subset> = routes.flat_map(|route| &route.subset).collect();
+        let is_routed = |instance: &InstanceRecord| routed.iter().any(|subset| in_subset(subset, instance));
+        let has_only_routed = registered.iter().all(|it| is_routed(it) || is_mirror(it));
         let table = SubsetTable {
             service: format!("{}/{}", record.namespace, record.name),
             is_keyed: record.balance() == Balance::Keyed,
-            unrouted: members(&|instance| !is_mirror(instance)),
+            unrouted: members(&|instance| !is_mirror(instance) && (has_only_routed || !is_routed(instance))),
             named: named.into_iter().map(subset_members).collect(),
         };
         Subsets { table: Some(Box::new(table)) }
@@ -194,9 +199,9 @@ impl SubsetTable {
             return self.split(split, falls_back, call).ok_or_else(|| self.no_instance(reason));
         }
         if self.unrouted.all.is_empty() {
-            let has_mirrors = self.named.iter().any(|(_, members)| !members.all.is_empty());
-            return Err(self.no_instance(if has_mirrors {
-                "only mirror instances are healthy"
+            let has_others = self.named.iter().any(|(_, members)| !members.all.is_empty());
+            return Err(self.no_instance(if has_others {
+                "only mirror instances and those of header routes are healthy; name them in `weft service split`"
             } else {
                 "none is healthy"
             }));

@@ -81,10 +81,10 @@ pub struct MirrorService {
     /// Percentage of calls to copy.
     #[arg(long, default_value_t = 100, value_parser = parse_percent)]
     pub percent: u32,
-    /// Stop mirroring. The subset then receives real calls, unless a split excludes it.
+    /// Stop mirroring. First deregister the subset's instances, or name or exclude them in a split.
     #[arg(long, conflicts_with_all = ["subset", "percent"])]
     pub clear: bool,
-    /// Accept a subset that has no instances yet.
+    /// Accept a subset that has no instances yet, or that the former subset receives real calls.
     #[arg(long)]
     pub force: bool,
 }

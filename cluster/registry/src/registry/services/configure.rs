@@ -120,6 +120,9 @@ impl State {
             return Ok(());
         }
         let previous = known.map_or(&[][..], |service| &service.record().policies);
+        if self.supports(Feature::FormerMirrorChecks) {
+            policies::check_former_mirrors(&record.policies, previous, &metadata)?;
+        }
         policies::check_subsets(&record.policies, previous, &metadata)
     }
 

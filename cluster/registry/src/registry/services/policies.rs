@@ -11,6 +11,7 @@ use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 use weft_proto::v1::{Balance, DurableCalls, Error, ErrorCode, Policy};
 
+pub(super) use subsets::check_former_mirrors;
 pub use subsets::check_subsets;
 
 use crate::policy;

@@ -184,6 +184,19 @@ fn the_first_matching_header_route_precedes_the_split() {
 }
 
 #[test]
+fn the_subset_of_a_header_route_gets_other_calls_only_from_a_split_or_if_it_is_alone() {
+    let route = HeaderRoute { header: "x-canary".into(), value: String::new(), subset: parse_subset("v=2").ok() };
+    let unmarked = |policy, instances: &[&str]| {
+        let policy = Policy { header_routes: vec![route.clone()], ..policy };
+        Fixture::new(Balance::Random, policy, instances).eligible(0, &Call::default()).ok()
+    };
+    assert_eq!(unmarked(Policy::default(), &["v=1", "v=2"]), Some(vec![0]));
+    assert_eq!(unmarked(Policy::default(), &["v=1,healthy=no", "v=2"]), None);
+    assert_eq!(unmarked(Policy::default(), &["v=2"]), Some(vec![0]));
+    assert_eq!(unmarked(split(&[("v=2", 100)]), &["v=1", "v=2"]), Some(vec![1]));
+}
+
+#[test]
 fn mirror_instances_get_only_the_real_calls_that_are_meant_for_them() {
     let mirror = Some(Mirror { subset: parse_subset("shadow=yes").ok(), percent: 25 });
     let instances = ["v=1", "v=1,shadow=yes", "v=2,shadow=yes"];

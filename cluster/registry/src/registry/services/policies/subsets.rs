@@ -51,6 +51,42 @@ pub fn check_subsets(
     Ok(())
 }
 
+/// Checks that a change gives real calls to the instances of a mirror only through a split or header route that has no other instances.
+///
+/// # Errors
+/// `FAILED_PRECONDITION`, with the subset and the remedy.
+pub(in crate::registry) fn check_former_mirrors(
+    policies: &[Policy],
+    previous: &[Policy],
+    instances: &[&BTreeMap<String, String>],
+) -> Result<(), Error> {
+    let splits_all_calls = policies.iter().any(|policy| policy.method.is_empty() && !policy.split.is_empty());
+    let routed = || policies.iter().flat_map(|policy| &policy.header_routes).flat_map(|route| &route.subset);
+    let targets = policies.iter().flat_map(|policy| &policy.split).filter(|target| target.percent > 0);
+    let mut mixed: Vec<&Subset> = targets.flat_map(|target| &target.subset).chain(routed()).collect();
+    mixed.retain(|subset| instances.iter().any(|it| selects(subset, it) && mirror_of(previous, it).is_none()));
+
+    for metadata in instances {
+        let (Some(former), None) = (mirror_of(previous, metadata), mirror_of(policies, metadata)) else { continue };
+        let gets_unrouted_calls = !splits_all_calls && !routed().any(|subset| selects(subset, metadata));
+        if gets_unrouted_calls || mixed.iter().any(|subset| selects(subset, metadata)) {
+            return Err(failed_precondition(format!(
+                "mirror: the instances of subset {} would receive real calls: deregister them, name or exclude them in a split, \
+                 {OVERRIDE}",
+                shown(&subset_name(former))
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn mirror_of<'a>(policies: &'a [Policy], metadata: &BTreeMap<String, String>) -> Option<&'a Subset> {
+    policies
+        .iter()
+        .filter_map(|policy| policy.mirror.as_ref()?.subset.as_ref())
+        .find(|subset| selects(subset, metadata))
+}
+
 fn require_instance(field: &str, subset: &Subset, instances: &[&BTreeMap<String, String>]) -> Result<(), Error> {
     if instances.iter().any(|metadata| selects(subset, metadata)) {
         return Ok(());

@@ -172,6 +172,27 @@ fn only_changed_settings_need_instances_in_their_subsets() {
 }
 
 #[test]
+fn a_former_mirror_gets_real_calls_only_if_a_split_names_it() {
+    let mut log = cart();
+    log.0.level = 7;
+    let shadowing = edit(CART, mirror("", "version=v2", 5), &["mirror"]);
+    log.ok(shadowing.clone());
+    log.refused(replace(Vec::new()), ErrorCode::FailedPrecondition, "would receive real calls");
+    let for_one_method = Policy { method: "Get".into(), ..split(&[("version=v1", 100)]) };
+    log.refused(replace(vec![for_one_method]), ErrorCode::FailedPrecondition, "would receive real calls");
+
+    let forced = ConfigureService { set_policies: true, allow_empty_subsets: true, ..settings(CART) };
+    for change in [
+        replace(vec![split(&[("version=v1", 100)])]),
+        replace(vec![split(&[("version=v1", 90), ("version=v2", 10)])]),
+        Command::ConfigureService(forced),
+    ] {
+        log.ok(change);
+        log.ok(shadowing.clone());
+    }
+}
+
+#[test]
 fn a_service_can_be_configured_before_its_first_instance() {
     let mut log = cart();
     let create = |service: &str, grpc_services: &[&str]| {
