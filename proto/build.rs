@@ -65,6 +65,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".")
         // Errors are part of most results, so a rare detail must not enlarge them.
         .boxed(".weft.v1.Error.lost")
+        .boxed(".weft.internal.v1.InstanceRecord.owner")
         .skip_debug([".weft.internal.v1.SigningKeys"])
         .compile_fds(descriptors)?;
     Ok(())

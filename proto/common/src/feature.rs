@@ -134,6 +134,8 @@ features! {
     DefaultThriftSessions = 7,
     /// The registry rejects a change that gives real calls to the instances that calls were mirrored to.
     FormerMirrorChecks = 7,
+    /// The registry records who has registered an instance without a lease.
+    InstanceOwners = 7,
     /// The registry stores whether access control is enforced.
     ClusterAccessMode = 7,
     /// A consumer group belongs to its creator, and roles can name groups.

@@ -1,5 +1,7 @@
 //! Service instances: a home node crashes, an instance flaps, a lease expires, and workers share one.
 
+mod owners;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;

@@ -65,6 +65,11 @@ impl State {
         }
     }
 
+    /// Returns whether a token is among the latest that were revoked. An expired one is not.
+    pub fn is_revoked(&self, id: &str) -> bool {
+        !id.is_empty() && self.token(id).is_none() && self.history.revoked_tokens.iter().any(|known| known == id)
+    }
+
     /// A node installs the token in `access.admin_token_file` again, even if it was revoked.
     pub(super) fn forget_revocation(&mut self, id: &str) {
         if let Some(index) = self.history.revoked_tokens.iter().position(|known| known == id) {

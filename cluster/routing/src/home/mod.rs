@@ -8,6 +8,7 @@ mod holders;
 mod leases;
 mod listeners;
 mod loans;
+mod owners;
 mod rehoming;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ pub use holders::{HOLDERS_MAX, Holder};
 use leases::Leases;
 pub use listeners::node_listener_at;
 pub use loans::{LOAN_TERM, Loans};
+pub use owners::{owner_of, revocation};
 pub use rehoming::{Homes, displaced, home_anywhere, home_of, rehome};
 
 /// Maximum number of health changes in one registry command.

@@ -7,6 +7,7 @@ mod configured;
 mod leases;
 mod metrics;
 mod reclaim;
+mod revoked;
 mod thrift;
 mod urgent;
 mod watch;
@@ -129,6 +130,7 @@ impl InstanceManager {
         let instances = InstanceManager { inner: Arc::new(inner) };
         tasks.spawn_vital("instances", InstanceMonitor::new(instances.clone()).run(inbox));
         tasks.spawn("reclaim instances", reclaim::run(instances.clone()));
+        tasks.spawn("revoked instances", revoked::run(instances.clone()));
         instances
     }
 
@@ -189,6 +191,7 @@ impl InstanceManager {
             // The first call detects an incomplete format, because a probe can crash a server.
             instance.thrift.get_or_insert_default();
         }
+        instance.owner = home::owner_of(&inner.registry.view().borrow(), caller, instance).map(Box::new);
         let state = inner.registry.state();
         let checked = inner.checker.check(&inner.dialer, &state, instance, &put.grpc_services).await;
         let known =

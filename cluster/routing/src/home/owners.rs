@@ -1,0 +1,41 @@
+//! Ties an instance without a lease to the identity that registered it. A lease needs no owner, because its renewals are authorized.
+
+use std::sync::Arc;
+
+use weft_cluster_base::Feature;
+use weft_cluster_base::caller::{Caller, Claims, Credential};
+use weft_cluster_base::ids::Millis;
+use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::view::ClusterView;
+use weft_proto::internal::v1::{InstanceOwner, InstanceRecord};
+use weft_proto::v1::Permission;
+
+/// Returns the owner to store with a registration. The instances of nodes and cluster administrators have none, so that replacing an
+/// administrator's token stops no service.
+pub fn owner_of(view: &ClusterView, caller: &Caller, instance: &InstanceRecord) -> Option<InstanceOwner> {
+    if instance.ttl_ms > 0
+        || !view.registry.supports(Feature::InstanceOwners)
+        || access::permits(view, caller, Permission::Admin, Resource::Cluster)
+    {
+        return None;
+    }
+    let mut names = access::identity(view, caller).into_iter();
+    let token = match &caller.credential {
+        Credential::Token(id) => id.to_string(),
+        _ => String::new(),
+    };
+    Some(InstanceOwner { principal: names.next()?, groups: names.collect(), token })
+}
+
+/// Returns why an instance must be removed, if its owner could not register it again. A credential's expiry is no reason.
+pub fn revocation(view: &ClusterView, instance: &InstanceRecord) -> Option<String> {
+    let InstanceOwner { principal, groups, token } = instance.owner.as_deref()?;
+    if view.registry.is_revoked(token) {
+        return Some(format!("the token {token} of {principal} was revoked"));
+    }
+    let claims = Claims { groups: groups.clone(), until: Millis(i64::MAX), ..Claims::default() };
+    let owner = Caller::authenticated(principal, Credential::Claims(Arc::new(claims)));
+    let service = Resource::Service(&instance.namespace, &instance.service);
+    (!access::permits(view, &owner, Permission::Serve, service))
+        .then(|| format!("{principal} has lost the permission to register it"))
+}
