@@ -134,6 +134,8 @@ impl DurableCalls {
             known = self.read_until(key, wait_until).await.map_err(store::unavailable)?;
         };
 
+        self.confirm_unique(&lookup, before.is_none().then_some(&claim.stored)).await?;
+
         self.0.parts.grpc.refund(&call.spec());
         let settle = |claim: &KeyedCallRecord, report: &AttemptReport| {
             durable::after_attempt(claim, before.as_ref(), &report.outcome, host.wall())

@@ -5,7 +5,7 @@
 
 use tokio::time::Instant;
 use weft_cluster_base::Feature;
-use weft_cluster_routing::durable::RequestDigests;
+use weft_cluster_routing::durable::{self, RequestDigests};
 use weft_proto::internal::v1::KeyedCallRecord;
 use weft_proto::v1::Error;
 
@@ -13,7 +13,7 @@ use crate::DurableCalls;
 use crate::identity::{CallerIdentity, OpaqueTokens, RequestHost, level_6};
 use crate::plan::CallPlan;
 use crate::request::BufferedCall;
-use crate::store::{self, RecordKey, STORE_TIMEOUT, StoredRecord};
+use crate::store::{self, RecordChange, RecordKey, STORE_TIMEOUT, StoredRecord};
 
 /// Where a request's record is, or is to be created.
 pub(crate) struct KeyLookup {
@@ -23,6 +23,8 @@ pub(crate) struct KeyLookup {
     pub(crate) moved: Option<StoredRecord>,
     /// The fields that a new record has in every state.
     pub(crate) new: KeyedCallRecord,
+    /// The key that a node at the other feature level uses, if it differs.
+    other_level: Option<RecordKey>,
 }
 
 impl DurableCalls {
@@ -64,9 +66,33 @@ impl DurableCalls {
             // Any other key can be the current one of another host.
             let has_same_host = stored.record.owner.as_ref().is_none_or(|owner| owner.host == digests.owner.host);
             if has_same_host || of_this_host.contains(digest) {
-                return Ok(KeyLookup { key, digests, moved: Some(stored), new });
+                return Ok(KeyLookup { key, digests, moved: Some(stored), new, other_level: None });
             }
         }
-        Ok(KeyLookup { key: record_key(current), digests, moved: None, new })
+        let other_level = of_this_host.into_iter().find(|digest| *digest != current).map(record_key);
+        Ok(KeyLookup { key: record_key(current), digests, moved: None, new, other_level })
+    }
+
+    /// Checks that no node at the other feature level has taken the key meanwhile, as can happen while an upgrade is finalized. Both
+    /// write before they read, so at least one notices. If the check fails, deletes the record that this request has `created`.
+    pub(crate) async fn confirm_unique(&self, lookup: &KeyLookup, created: Option<&StoredRecord>) -> Result<(), Error> {
+        let Some(other) = &lookup.other_level else { return Ok(()) };
+        let failure = match self.read_until(other, Instant::now() + STORE_TIMEOUT).await.map_err(store::unavailable) {
+            Ok(None) => return Ok(()),
+            Ok(Some(_)) => durable::in_progress(),
+            // A concurrent retry may have completed this submission.
+            Err(failure) if created.is_some_and(|it| it.record.submission.is_some()) => return Err(failure),
+            Err(failure) => failure,
+        };
+
+        if let Some(created) = created {
+            let mut decide = |record: Option<&KeyedCallRecord>| match record == Some(&created.record) {
+                true => RecordChange::Delete,
+                false => RecordChange::Keep,
+            };
+            let until = Instant::now() + STORE_TIMEOUT;
+            self.update(&lookup.key, Some(created.clone()), until, &mut decide).await.map_err(store::unavailable)?;
+        }
+        Err(failure)
     }
 }

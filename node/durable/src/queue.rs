@@ -82,6 +82,7 @@ impl DurableCalls {
 
         let id = CallId { key: lookup.key.clone(), secret: submission.secret.clone() };
         if record.state() == CallState::Queued {
+            self.confirm_unique(&lookup, is_own(record).then_some(&stored)).await?;
             self.publish_request(&id, to_queued(plan, call), until).await?;
         }
         if is_own(record) {
