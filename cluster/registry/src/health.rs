@@ -28,7 +28,7 @@ pub struct ClusterHealth {
     /// This node has had no majority for [`ISOLATED_AFTER`], or its registry is stale. It is not ready, and sends event clients to
     /// other nodes.
     pub is_isolated: bool,
-    /// The peers that have announced their shutdown, each with its generation at that time.
+    /// The nodes that have announced their shutdown, each with its generation at that time.
     pub stopping: BTreeMap<NodeId, Generation>,
 }
 
@@ -58,7 +58,7 @@ impl ClusterView {
         if self.health.is_isolated { Err(isolation_error()) } else { Ok(()) }
     }
 
-    /// Whether a peer has announced its shutdown, and has not restarted since. It still serves, but must get no new role.
+    /// Whether a node has announced its shutdown, and has not restarted since. It still serves, but must get no new role.
     pub fn is_stopping(&self, node: NodeId) -> bool {
         let Some(announced) = self.health.stopping.get(&node) else { return false };
         self.members.get(&node).is_none_or(|member| member.generation <= *announced)

@@ -72,6 +72,7 @@ impl HealthTask {
     pub(super) async fn run(mut self) {
         let mut views = self.context.registry.view();
         let mut moves = self.context.moves.subscribe();
+        let mut draining = self.context.draining.subscribe();
         let mut fast = interval(SAMPLE_INTERVAL_MIN);
         let mut slow = interval(SAMPLE_INTERVAL_MAX);
         loop {
@@ -83,6 +84,7 @@ impl HealthTask {
                     biased;
                     _ = slow.tick() => {}
                     _ = moves.changed() => {}
+                    _ = draining.changed() => {}
                     changed = views.changed() => if changed.is_err() { return },
                 }
             }
@@ -94,6 +96,9 @@ impl HealthTask {
         let context = self.context.clone();
         let now = Instant::now();
         let view = context.registry.view().borrow().clone();
+        if *context.draining.borrow() && !view.is_stopping(context.me) {
+            context.registry.mark_stopping(context.me);
+        }
         let sample = sample(&context, now, self.measure_load(now, &view));
         self.pace.record(sample.replicas.len());
         let knows_cluster = sample.knows_cluster;

@@ -129,7 +129,9 @@ pub fn summary(
     let is_led = |shard: ShardId| match leader_of(shard) {
         Leader::NotHere => true,
         // A replica knows no leader during a transfer, or while it joins or leaves. A voter for which that lasts is not in sync.
-        Leader::Unknown => redundancies[shard.0 as usize].ineffective().next().is_none(),
+        Leader::Unknown => {
+            redundancies[shard.0 as usize].ineffective().all(|node| view.usable(node) && view.is_stopping(node))
+        }
         Leader::Known(leader) => view.usable(leader),
     };
     let is_owned = |shard: &ShardId| {
@@ -214,6 +216,8 @@ pub fn summary(
     if !problems.is_empty() {
         let absent = members.iter().filter(|member| !member.edge && !view.present(NodeId(member.id)));
         let mut absences: Vec<String> = absent.filter_map(absence).collect();
+        let stopping = view.members.values().filter(|member| view.usable(member.id) && view.is_stopping(member.id));
+        absences.extend(stopping.map(|member| format!("node {} is shutting down", member.name)));
         absences.sort();
         problems.splice(..0, absences);
     }

@@ -40,7 +40,13 @@ fn cause(view: &ClusterView, node: NodeId, groups: &[Redundancy]) -> String {
         return "there are too few other replicas".to_owned();
     }
     let is_damaged = |other: &NodeId| view.report_of(*other).is_some_and(|report| !report.damaged.is_empty());
-    let state = if others.iter().any(is_damaged) { "down, damaged or not in sync" } else { "down or not in sync" };
+    let state = if others.iter().any(is_damaged) {
+        "down, damaged or not in sync"
+    } else if others.iter().all(|other| view.usable(*other) && view.is_stopping(*other)) {
+        "shutting down"
+    } else {
+        "down or not in sync"
+    };
     let others = names(others.into_iter().map(|other| view.name_of(other)));
     format!("replicas on {others} are {state}")
 }

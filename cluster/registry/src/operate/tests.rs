@@ -98,6 +98,10 @@ impl Cluster {
         self.member(node).state = MemberState::Down;
     }
 
+    fn begin_shutdown(&mut self, node: u64) {
+        self.view.health.stopping.insert(NodeId(node), Generation(1));
+    }
+
     fn view(&self) -> ClusterView {
         let registry = Arc::new(State::from_proto(self.registry.clone()).expect("a valid state"));
         ClusterView { registry, ..self.view.clone() }
@@ -112,8 +116,9 @@ impl Cluster {
 fn only_replicas_that_could_join_a_quorum_count() {
     type Change = fn(&mut Cluster);
     // The failures that the registry and the shards tolerate, the underreplicated shards, and a part of a problem.
-    let cases: [(Change, [u32; 3], &str); 13] = [
+    let cases: [(Change, [u32; 3], &str); 14] = [
         (|_| {}, [1, 1, 0], ""),
+        (|it| it.begin_shutdown(3), [0, 0, 2], "node n3 is shutting down"),
         (
             |it| it.report(3).damaged.push(DamagedReplica { group: 2, segments: 4, ..DamagedReplica::default() }),
             [1, 0, 1],
@@ -238,8 +243,14 @@ fn warns_if_the_replication_factor_exceeds_the_nodes() {
 fn a_node_is_safe_to_stop_if_every_group_keeps_a_quorum() {
     type Change = fn(&mut Cluster);
     // The nodes that are needed, whether waiting can help, and the first reason.
-    let cases: [(Change, &[u64], bool, &str); 9] = [
+    let cases: [(Change, &[u64], bool, &str); 10] = [
         (|_| {}, &[], false, ""),
+        (
+            |it| it.begin_shutdown(3),
+            &[1, 2],
+            true,
+            "the registry would have no quorum: replicas on n3 are shutting down",
+        ),
         (Cluster::start_move, &[], false, ""),
         (|it| it.stop(4), &[], false, ""),
         (|it| it.stop(3), &[1, 2], true, "the registry would have no quorum: replicas on n3 are down or not in sync"),

@@ -120,9 +120,9 @@ fn awaits_repair(view: &ClusterView, group: RaftGroup, node: NodeId) -> bool {
     damaged.any(|replica| replica.group == group.0 && replica.state() != RepairState::Lost)
 }
 
-/// Whether a voter is alive and in sync, and reaches the other live `voters`, any of which may be the next leader.
+/// Whether a voter is alive and in sync, is not shutting down, and reaches the other live `voters`, any of which may be the next leader.
 fn is_effective(view: &ClusterView, group: RaftGroup, node: NodeId, voters: &[NodeId]) -> bool {
     let unreachable = view.report_of(node).map_or(&[][..], |report| &report.unreachable);
     let is_cut_off = voters.iter().any(|other| view.usable(*other) && unreachable.contains(&other.0));
-    view.usable(node) && view.is_in_sync(group, node) && !is_cut_off
+    view.usable(node) && !view.is_stopping(node) && view.is_in_sync(group, node) && !is_cut_off
 }
