@@ -338,7 +338,11 @@ impl<'a> Cluster<'a> {
     fn fault(&mut self, fault: Fault) {
         let blocks = matches!(
             fault,
-            Fault::PowerLoss { .. } | Fault::Partition { .. } | Fault::Cut { .. } | Fault::OneWay { .. }
+            Fault::PowerLoss { .. }
+                | Fault::Partition { .. }
+                | Fault::Cut { .. }
+                | Fault::OneWay { .. }
+                | Fault::Deaf { .. }
         );
         if blocks && self.network.holds() {
             return; // turmoil cannot block and hold at once
@@ -386,6 +390,12 @@ impl<'a> Cluster<'a> {
             Fault::OneWay { from, lasts } => {
                 let to = self.others(&[from], false);
                 let from = vec![self.addresses[from]];
+                self.network.block(&self.sim, &from, &to);
+                self.schedule(lasts, ScheduledAction::Unblock(from, to));
+            }
+            Fault::Deaf { node, lasts } => {
+                let from = self.others(&[node], false);
+                let to = vec![self.addresses[node]];
                 self.network.block(&self.sim, &from, &to);
                 self.schedule(lasts, ScheduledAction::Unblock(from, to));
             }

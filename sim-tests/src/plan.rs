@@ -161,6 +161,8 @@ pub enum Fault {
     Cut { nodes: [usize; 2], lasts: Duration },
     /// Messages from `from` to the other nodes are lost. The opposite direction works.
     OneWay { from: usize, lasts: Duration },
+    /// Messages from the other nodes to `node` are lost. The opposite direction works.
+    Deaf { node: usize, lasts: Duration },
     /// Every node drops and duplicates some datagrams.
     Loss { lost_per_mille: u32, doubled_per_mille: u32, lasts: Duration },
     /// Messages take up to this long.
@@ -218,6 +220,7 @@ impl Fault {
             | Fault::Partition { lasts, .. }
             | Fault::Cut { lasts, .. }
             | Fault::OneWay { lasts, .. }
+            | Fault::Deaf { lasts, .. }
             | Fault::Loss { lasts, .. }
             | Fault::Delay { lasts, .. }
             | Fault::FailingDisk { lasts, .. }

@@ -535,13 +535,16 @@ impl Links {
         self.inner.foreign.lock().clone()
     }
 
-    /// Probes `node` immediately with three pings, 20 ms apart, for example because a peer reported it dead.
+    /// Probes `node` immediately with three pings, 20 ms apart, for example because a peer reported it dead. A node whose
+    /// link is lost cannot answer, and is dead at once.
     ///
     /// Ignores a report about an earlier `generation`. Every restart causes those, and a starting node can be too busy for a probe.
     pub fn probe(&self, node: NodeId, generation: Generation) {
-        let current = self.inner.slot(node).and_then(|slot| slot.current());
-        if let Some(link) = current.filter(|link| link.peer.generation <= generation) {
-            link.probe.notify_one();
+        let Some(slot) = self.inner.slot(node) else { return };
+        match slot.current() {
+            Some(link) if link.peer.generation <= generation => link.probe.notify_one(),
+            Some(_) => {}
+            None => self.inner.confirm_death(&slot, generation),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use weft_cluster_base::ids::NodeId;
+use weft_cluster_base::ids::{Generation, NodeId};
 
 use prometheus_client::metrics::counter::Counter;
 use quinn::{Connection, VarInt};
@@ -160,6 +160,8 @@ pub(super) struct PeerSlot {
     pub(super) wanted: AtomicBool,
     /// The link in use.
     pub(super) link: watch::Sender<Option<Arc<Link>>>,
+    /// The peer as its last link described it.
+    last_peer: Mutex<Option<Peer>>,
     /// Open links that take no new requests.
     retired: Mutex<Vec<Arc<Link>>>,
     /// Whether the peer is dead, in which case requests do not wait for a link.
@@ -185,6 +187,7 @@ impl PeerSlot {
             on_demand: AtomicBool::new(on_demand),
             wanted: AtomicBool::new(false),
             link: watch::Sender::new(None),
+            last_peer: Mutex::default(),
             retired: Mutex::default(),
             dead: AtomicBool::new(false),
             dial_failed: AtomicBool::new(false),
@@ -407,6 +410,7 @@ impl Inner {
         let slot = self.upsert_slot(id, link.peer.peer_address, link.on_demand);
         let slot = slot.ok_or_else(|| Refusal::Other("too many peers are known".into()))?;
         self.table().at.insert(link.peer.peer_address, id);
+        *slot.last_peer.lock() = Some(link.peer.clone());
         let me = self.me.id;
         let mut superseded = None;
         slot.link.send_modify(|current| match current.take() {
@@ -501,6 +505,18 @@ impl Inner {
     /// Like `set_verdict`, after a link has closed. Does nothing if another link has opened meanwhile.
     pub(super) fn set_verdict_unlinked(&self, slot: &PeerSlot, peer: &Peer, verdict: Verdict, because: &str) -> bool {
         self.set_verdict_if(slot, peer, verdict, because, || slot.current().is_none())
+    }
+
+    /// Declares a suspect peer dead if it has no link, and no later start than `generation` is known.
+    pub(super) fn confirm_death(&self, slot: &PeerSlot, generation: Generation) {
+        let Some(peer) = slot.last_peer.lock().clone() else { return };
+        let is_suspect = self.verdicts.borrow().get(&peer.id) == Some(&(peer.generation, Verdict::Suspect));
+        if is_suspect
+            && peer.generation <= generation
+            && self.set_verdict_unlinked(slot, &peer, Verdict::Dead, "it has no link, and is reported to be down")
+        {
+            log_dead(&peer);
+        }
     }
 
     /// Like `set_verdict`, for a link's failure detector. Does nothing if the link is no longer in use.

@@ -630,6 +630,22 @@ async fn only_a_report_about_the_current_generation_starts_a_probe() {
 }
 
 #[tokio::test]
+async fn a_peer_that_has_closed_its_link_is_dead_once_it_is_reported() {
+    let ca = authority();
+    let a = node(&ca, 1, "n1").await;
+    let deaf = RawPeer::connect(&ca, "n2", me(2, "n2", 2), a.at()).await;
+    assert!(deaf.accepted().await);
+    deaf.connection.close(code::DEAD, b"no ping was answered");
+    a.until(NodeId(2), 2, Verdict::Suspect).await;
+
+    let verdict = || a.links.verdicts().borrow().get(&NodeId(2)).map(|(_, verdict)| *verdict);
+    a.links.probe(NodeId(2), Generation(1));
+    assert_eq!(verdict(), Some(Verdict::Suspect), "the report is about an earlier start");
+    a.links.probe(NodeId(2), Generation(2));
+    assert_eq!(verdict(), Some(Verdict::Dead));
+}
+
+#[tokio::test]
 async fn a_forgotten_peer_is_gone() {
     let (a, b) = pair().await;
     a.links.forget(b.id());

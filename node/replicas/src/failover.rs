@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use weft_cluster_base::ids::{Generation, LogPosition, NodeId, RaftGroup};
 use weft_cluster_membership::election::Survivor;
 use weft_cluster_membership::failover::{Change, Deaths, Elections, Input};
+use weft_cluster_registry::view::MemberState;
 use weft_common::rng::SeededRng;
 use weft_link::{Verdict, Verdicts};
 use weft_proto::internal::v1::control_request::Request;
@@ -41,6 +42,7 @@ async fn watch_deaths(context: &Arc<Context>, deaths: &watch::Sender<()>) {
     loop {
         let groups = leaderships.begin_scan(&context.groups);
         let now = verdicts.borrow_and_update().clone();
+        probe_suspects_that_are_down(context, &now);
         let state = context.registry.state();
         for change in known.follow(&now) {
             match change {
@@ -65,6 +67,16 @@ async fn watch_deaths(context: &Arc<Context>, deaths: &watch::Sender<()>) {
         };
         if changed.is_err() {
             return;
+        }
+    }
+}
+
+/// Gossip starts a probe when it declares a peer down, but that probe has no result if the link closes first.
+fn probe_suspects_that_are_down(context: &Context, verdicts: &Verdicts) {
+    let members = context.members.borrow().clone();
+    for member in members.values().filter(|member| member.state == MemberState::Down) {
+        if verdicts.get(&member.id) == Some(&(member.generation, Verdict::Suspect)) {
+            context.links.probe(member.id, member.generation);
         }
     }
 }

@@ -148,6 +148,27 @@ fn groups_elect_promptly_after_power_loss_of_all_nodes() {
     assert!(gap < ms(4_000), "{gap:?}; Raft's own election takes 6 s at least");
 }
 
+/// The deaf node may close its links before or after the others declare it down.
+#[test]
+fn a_leader_that_receives_nothing_is_replaced_promptly() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        weft_sim::workload::queries::connect(&shared).await;
+        let cluster = shared.connect_pinned(1).await.cluster();
+        for shard in cluster.shards().await?.iter().filter(|shard| shard.owner != "n1") {
+            cluster.transfer(shard.shard, "n1").await?;
+        }
+        shared.phase.send_replace(Phase::Storm);
+        tokio::time::sleep(ms(5_000)).await;
+
+        let shards = cluster.shards().await?;
+        assert!(shards.iter().all(|shard| ["n2", "n3"].contains(&shard.owner.as_str())), "{shards:?}");
+        Ok(())
+    }
+    for seed in 7701..7707 {
+        run_scenario(plan(seed, ms(30_000), vec![(ms(0), Fault::Deaf { node: 0, lasts: ms(30_000) })]), client);
+    }
+}
+
 /// The second node is killed while it leads, just after the first has restarted and before that one knows a leader.
 #[test]
 fn survivor_without_a_known_leader_campaigns() {
