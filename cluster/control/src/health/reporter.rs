@@ -19,6 +19,9 @@ use crate::reconcile::replica_on;
 const SAMPLE_GAP_MAX: Duration = Duration::from_secs(2);
 /// A disk is stalled while one journal write takes longer than this.
 const WRITE_DURATION_MAX: Duration = Duration::from_secs(1);
+/// A starting node gives up on a repair that has been blocked for this long. The planner also reports a repair as blocked until
+/// gossip has introduced the node that can take it.
+const BLOCKED_DURATION_MAX: Duration = Duration::from_secs(15);
 
 /// The state of a node at one moment.
 #[derive(Clone, Debug, Default)]
@@ -62,6 +65,8 @@ pub struct HealthReporter {
     starting: Option<BTreeSet<RaftGroup>>,
     /// The nodes that have been usable. A leader can make contact before gossip has introduced it, which is not an interruption.
     met: BTreeSet<NodeId>,
+    /// Since when the planner has had only moves that no node can take.
+    blocked_since: Option<Instant>,
     /// The fetched bytes when no replica was lagging.
     fetched_before: u64,
     sampled_at: Option<Instant>,
@@ -78,6 +83,7 @@ impl HealthReporter {
             replicas: BTreeMap::new(),
             starting: Some(BTreeSet::new()),
             met: BTreeSet::new(),
+            blocked_since: None,
             fetched_before: 0,
             sampled_at: None,
             staleness: RegistryStaleness::default(),
@@ -89,7 +95,7 @@ impl HealthReporter {
     /// [`REPEAT_INTERVAL`].
     pub fn observe(&mut self, now: Instant, view: &ClusterView, sample: NodeSample) -> &HealthNotice {
         let lagging = self.lagging(now, view, &sample);
-        self.update_starting(view, &sample, &lagging);
+        self.update_starting(now, view, &sample, &lagging);
         if lagging.is_empty() {
             self.fetched_before = sample.fetched_bytes;
         }
@@ -153,7 +159,12 @@ impl HealthReporter {
         lagging
     }
 
-    fn update_starting(&mut self, view: &ClusterView, sample: &NodeSample, lagging: &[LaggingReplica]) {
+    fn update_starting(&mut self, now: Instant, view: &ClusterView, sample: &NodeSample, lagging: &[LaggingReplica]) {
+        let is_blocked = view.move_progress().is_some_and(|moves| moves.blocked > 0 && moves.waiting == 0);
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
+        // A repair that no node can take needs an operator, who needs ready nodes.
+        let needs_operator = self.blocked_since.is_some_and(|since| now >= since + BLOCKED_DURATION_MAX);
+
         if view.health.is_isolated {
             self.starting = Some(BTreeSet::new());
             return;
@@ -167,11 +178,14 @@ impl HealthReporter {
         let is_placed = view.registry.shards().count() >= view.registry.shards_total() as usize;
         let has_shard = |row: &ShardRecord| {
             let is_awaited = is_staying_voter(view, row) && !caught_up.contains(&RaftGroup::of(ShardId(row.shard)));
-            !is_awaited && !is_restored_here(view, row)
+            !is_awaited && !is_restored_here(view, row, needs_operator)
         };
         // A repair that has failed may need an operator, who needs a ready node.
         let is_repairing = sample.damaged.iter().any(|replica| replica.state() == RepairState::Pending);
-        if sample.knows_cluster && !is_repairing && has_registry && is_placed && view.registry.shards().all(has_shard) {
+        // The view can be older than the sample, and then lacks this node's replicas.
+        let is_registered = view.registry.node(view.me).is_some_and(|record| record.generation >= self.generation.0);
+        let knows_cluster = sample.knows_cluster && is_registered;
+        if knows_cluster && !is_repairing && has_registry && is_placed && view.registry.shards().all(has_shard) {
             self.starting = None;
         }
     }
@@ -190,13 +204,11 @@ fn is_staying_voter(view: &ClusterView, row: &ShardRecord) -> bool {
 
 /// Whether a shard has lost a replica that is being rebuilt on this node, or may be once the move is planned. Until the new replica
 /// votes, the shard would not survive the restart of the next node.
-fn is_restored_here(view: &ClusterView, row: &ShardRecord) -> bool {
+fn is_restored_here(view: &ClusterView, row: &ShardRecord, needs_operator: bool) -> bool {
     let voters = || row.replicas.iter().map(|replica| NodeId(replica.node));
     let holds_replicas = view.registry.node(view.me).is_some_and(weft_cluster_registry::registry::holds_replicas);
-    // A repair that no node can take needs an operator, who needs ready nodes.
-    let is_blocked = view.move_progress().is_some_and(|moves| moves.blocked > 0 && moves.waiting == 0);
     let is_target = if row.target.is_empty() {
-        holds_replicas && !is_blocked
+        holds_replicas && !needs_operator
     } else {
         row.target.iter().any(|it| it.node == view.me.0)
     };

@@ -9,6 +9,7 @@ use weft_cluster_membership::catch_up::{LeaderContact, ReplicaProgress};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::{ClusterView, Member, MemberState};
 use weft_proto::internal::v1::{HealthNotice, LimitReport, NodeRecord, RegistryState, ReplicaRecord, ShardRecord};
+use weft_proto::v1::MoveProgress;
 
 use super::*;
 
@@ -143,6 +144,29 @@ fn an_empty_node_keeps_waiting_while_a_peer_is_silent() {
     for state in [MemberState::Suspect, MemberState::Down, MemberState::Alive] {
         node.view.members.get_mut(&NodeId(2)).expect("a member").state = state;
         assert!(node.observe(&[]).is_starting, "{state:?}");
+    }
+}
+
+#[test]
+fn an_empty_node_gives_up_only_on_a_repair_that_stays_blocked() {
+    let mut registry = registry();
+    registry.shards[0].replicas = replicas(&[1, 2, 9]);
+    let mut view = view_of(4, registry);
+    let moves = Some(MoveProgress { blocked: 1, ..MoveProgress::default() });
+    let report = NodeHealth { node: 2, generation: 1, moves, ..NodeHealth::default() };
+    view.registry_leader = Some(NodeId(2));
+    view.health.reports = Arc::new([(NodeId(2), Arc::new(report))].into());
+
+    let mut node = Node::new(view);
+    assert_eq!((0..60).position(|_| !node.observe(&[]).is_starting), Some(15));
+}
+
+#[test]
+fn a_view_without_this_start_does_not_make_a_node_ready() {
+    let mut before_joining = registry();
+    before_joining.nodes.pop();
+    for view in [ClusterView::empty(NodeId(4)), view_of(4, before_joining)] {
+        assert!(Node::new(view).observe(&[]).is_starting);
     }
 }
 
