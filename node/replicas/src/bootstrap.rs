@@ -459,7 +459,7 @@ async fn resume(context: &Arc<Context>) {
         let found = Found {
             cluster_id: cluster,
             shards: context.config.shards,
-            replication: replication(context, nodes.len()),
+            replication: context.config.replication,
             nodes: nodes.clone(),
         };
         let notices = nodes.iter().filter(|node| node.id != context.me.0).map(|node| {
@@ -488,10 +488,6 @@ async fn resume(context: &Arc<Context>) {
         }
         sleep(PROBE_INTERVAL / 5).await;
     }
-}
-
-fn replication(context: &Context, nodes: usize) -> u32 {
-    context.config.replication.min(u32::try_from(nodes).unwrap_or(u32::MAX)).max(1)
 }
 
 /// Returns the records of the bootstrap's nodes that respond, with their replica IDs from the first membership.

@@ -408,7 +408,7 @@ fn bootstrap_cluster(mut cluster: Cluster) -> Cluster {
 fn single_node_bootstraps_and_survives_power_loss() {
     let mut cluster = bootstrapped(1);
     let before = cluster.node(0).all_owned();
-    assert_eq!(before.registry.replication(), 1);
+    assert_eq!((before.registry.replication(), before.replicas_of(ShardId(0)).count()), (3, 1));
     cluster.node(0).create_topic("kept");
     let entry = weft_proto::internal::v1::RegistryEntry::default();
     let group = cluster.node(0).registry.group().unwrap();

@@ -224,9 +224,7 @@ fn a_cluster_that_began_with_one_node_survives_its_loss() {
         let first = connect(&shared).await;
         fill(&first, 8).await?;
         shared.phase.send_replace(Phase::Storm);
-        sleep(ms(1_500)).await;
-        first.cluster().configure_placement(PlacementSettings { replication: Some(3), ..Default::default() }).await?;
-        sleep(ms(14_000)).await;
+        sleep(ms(15_500)).await;
 
         let client = shared.connect_pinned(1).await;
         publish(&client, 0, 1).await?;

@@ -16,5 +16,5 @@ pub use migration::{migration_problem, needs_migration, nodes_of_earlier_release
 pub use moves::describe_moves;
 pub use nodes::{homes, losses, may_drain, may_remove, may_transfer, named, next_level, scrub_targets};
 pub use reports::catch_up_progress;
-pub use status::{Leader, absence, live, members, replication_shortfall, shard, summary};
+pub use status::{Leader, absence, live, members, replication_shortfall, shard, summary, unchosen_replication};
 pub use stop::check_stop;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_proto::internal::v1::ShardRecord;
 use weft_proto::v1;
@@ -10,7 +11,7 @@ use super::tolerance::Redundancy;
 use super::zones::ZoneTolerance;
 use super::{homes, moves, reports};
 use crate::placement::VOTERS_MIN;
-use crate::registry::{holds_replicas, involved_replicas};
+use crate::registry::{State, holds_replicas, involved_replicas};
 use crate::view::{ClusterView, MemberState};
 
 /// Live members without the counts, which change with every failover.
@@ -197,6 +198,11 @@ pub fn summary(
     problems.extend(reports::problems(view));
     let zones = ZoneTolerance::of(view, wanted);
     let mut warnings = Vec::from_iter(replication_shortfall(view.registry.replication(), nodes));
+    // A choice cannot be recorded before the upgrade is finalized.
+    match view.registry.supports(Feature::WantedReplication) {
+        true => problems.extend(unchosen_replication(&view.registry)),
+        false => warnings.extend(unchosen_replication(&view.registry)),
+    }
     match zones.problem() {
         Some(problem) => problems.push(problem),
         None => warnings.extend(zones.outage()),
@@ -264,6 +270,21 @@ pub fn replication_shortfall(replication: u32, nodes: usize) -> Option<String> {
             counted(nodes, "replica")
         )
     })
+}
+
+/// Describes a cluster that has outgrown a replication factor below 3, which an earlier release may have chosen for it.
+pub fn unchosen_replication(state: &State) -> Option<String> {
+    let replication = state.replication();
+    let nodes = count(state.nodes().filter(|node| holds_replicas(node)).count());
+    if state.is_replication_chosen() || replication >= nodes || replication as usize >= VOTERS_MIN {
+        return None;
+    }
+    let when = if state.supports(Feature::WantedReplication) { "" } else { " once the upgrade is finalized" };
+    Some(format!(
+        "each shard has only {}, although {nodes} nodes can hold replicas; run `weft cluster configure --replication 3`, or \
+         accept the risk with `--replication 1`{when}",
+        counted(replication, "replica")
+    ))
 }
 
 /// Describes a member that is not alive, such as "node n3 is down".

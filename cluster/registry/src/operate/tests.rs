@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use weft_cluster_base::ids::{Epoch, Generation, NodeId, ShardId};
+use weft_cluster_base::ids::{Epoch, Generation, LogPosition, NodeId, ShardId};
+use weft_proto::internal::v1::change_placement;
+use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    DamagedReplica, LagCause, LaggingReplica, LimitReport, NodeHealth, NodeRecord, RegistryState, RepairState,
-    ReplicaRecord, ShardRecord,
+    ChangePlacement, DamagedReplica, LagCause, LaggingReplica, LimitReport, NodeHealth, NodeRecord, RegistryEntry,
+    RegistryState, RepairState, ReplicaRecord, ShardRecord,
 };
-use weft_proto::v1::{ClusterStatus, MoveProgress};
+use weft_proto::v1::{ClusterStatus, MoveProgress, PlacementSettings};
 
 use super::{Leader, check_stop, summary};
-use crate::registry::State;
+use crate::registry::{State, command};
 use crate::view::{ClusterView, Member, MemberState, Owner};
 
 /// A healthy cluster with two shards, as node 1 sees it. Nodes 1 to 3 hold all replicas.
@@ -237,6 +239,34 @@ fn warns_if_the_replication_factor_exceeds_the_nodes() {
         status.healthy && status.warnings[0].starts_with("the replication factor is 5, but only 3 nodes"),
         "{status:?}"
     );
+}
+
+#[test]
+fn a_cluster_that_has_outgrown_its_replication_factor_is_unhealthy_until_one_is_chosen() {
+    let choose = |state: &mut State, settings: PlacementSettings| {
+        let change = ChangePlacement { change: Some(change_placement::Change::Settings(settings)) };
+        let entry = RegistryEntry { log_time_ms: 1, command: Some(command(Command::ChangePlacement(change))) };
+        state.apply(LogPosition { term: 1, index: 1 }, &entry);
+    };
+    let one_copy = PlacementSettings { replication: Some(1), ..PlacementSettings::default() };
+    let other_setting = PlacementSettings { moves_per_node_max: Some(1), ..PlacementSettings::default() };
+    // The levels at bootstrap and now, the operator's command, and whether the factor is a problem or a warning.
+    let cases = [
+        (6, 7, other_setting, [true, false]),
+        (6, 7, one_copy, [false, false]),
+        (6, 6, one_copy, [false, true]),
+        (7, 7, other_setting, [false, false]),
+    ];
+    for (bootstrap_level, level, settings, expected) in cases {
+        let mut cluster = Cluster::new(3);
+        cluster.registry = RegistryState { bootstrap_level, level, replication: 1, ..cluster.registry };
+        let mut view = cluster.view();
+        choose(Arc::make_mut(&mut view.registry), settings);
+        let status = summary(&view, &[], &|_| Leader::NotHere);
+        let found =
+            [&status.problems, &status.warnings].map(|it| it.concat().contains("only 1 replica, although 3 nodes"));
+        assert_eq!((found, status.healthy), (expected, !expected[0]), "{status:?}");
+    }
 }
 
 #[test]

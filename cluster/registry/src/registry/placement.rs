@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, ShardId};
 use weft_proto::internal::v1::change_placement::Change;
@@ -25,6 +26,11 @@ impl State {
             move_bytes_per_second: Some(self.placement.move_bytes_per_second),
             moves_per_node_max: Some(if moves == 0 { MOVES_PER_NODE_DEFAULT } else { moves }),
         }
+    }
+
+    /// Whether the replication factor is known to be the wanted one. Earlier releases capped it at the number of initial nodes.
+    pub fn is_replication_chosen(&self) -> bool {
+        self.placement.is_replication_chosen || self.was_bootstrapped_with(Feature::WantedReplication)
     }
 
     /// A hash of the nodes for which the last rebalance was completed, or 0 if another has been requested.
@@ -89,7 +95,9 @@ impl State {
             return Err(invalid(format!("the number of moves per node is {moves}: use 1 to {MOVES_PER_NODE_MAX}")));
         }
 
+        let is_chosen = settings.replication.is_some() && self.supports(Feature::WantedReplication);
         let record = &mut self.placement;
+        record.is_replication_chosen |= is_chosen;
         record.move_bytes_per_second = settings.move_bytes_per_second.unwrap_or(record.move_bytes_per_second);
         record.moves_per_node_max = settings.moves_per_node_max.unwrap_or(record.moves_per_node_max);
         self.replication = settings.replication.unwrap_or(self.replication);

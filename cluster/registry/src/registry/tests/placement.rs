@@ -27,11 +27,21 @@ fn placement_records_do_not_change() {
     let abandoned = vec![ReplicaRecord { replica_id: 9, node: 5 }];
     let state = RegistryState {
         shards: vec![ShardRecord { abandoned, is_leader_pinned: true, pins: vec![pin], ..ShardRecord::default() }],
-        placement: Some(PlacementRecord { balanced_for: 7, move_bytes_per_second: 8, moves_per_node_max: 4 }),
+        placement: Some(PlacementRecord {
+            balanced_for: 7,
+            move_bytes_per_second: 8,
+            moves_per_node_max: 4,
+            is_replication_chosen: false,
+        }),
         ..RegistryState::default()
     };
     let commands = commands.map(|it| command(it).encode_to_vec()).concat();
     weft_fuzz::golden("registry-placement", &[commands, state.encode_to_vec()].concat());
+}
+
+#[test]
+fn the_mark_of_a_chosen_replication_factor_does_not_change() {
+    assert_eq!(PlacementRecord { is_replication_chosen: true, ..PlacementRecord::default() }.encode_to_vec(), [32, 1]);
 }
 
 #[test]
