@@ -21,3 +21,4 @@ pub mod quiescence;
 pub mod quorum;
 pub mod range_repair;
 pub mod recovery;
+pub mod steady_clock;

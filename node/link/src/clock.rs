@@ -1,4 +1,4 @@
-//! Peers exchange their wall clocks, so that log time does not depend on a single wrong clock.
+//! Peers exchange their wall clocks, so that log time does not depend on a single wrong clock, nor on a short jump of all.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use weft_cluster_base::ids::{Millis, NodeId};
 use weft_cluster_membership::clock::{ClockCheck, Clocks};
+use weft_cluster_membership::steady_clock::{LocalTime, SteadyClock};
 
 use tokio::time::{Instant, sleep};
 
@@ -23,13 +24,19 @@ const LOG_EVERY: Duration = Duration::from_secs(600);
 pub(super) struct Clock {
     origin: Instant,
     clocks: Mutex<Clocks>,
+    own: Mutex<SteadyClock>,
     /// Whether a wrong clock is being confirmed, or was logged recently.
     is_reporting: AtomicBool,
 }
 
 impl Clock {
     pub(super) fn new() -> Clock {
-        Clock { origin: Instant::now(), clocks: Mutex::default(), is_reporting: AtomicBool::new(false) }
+        Clock {
+            origin: Instant::now(),
+            clocks: Mutex::default(),
+            own: Mutex::default(),
+            is_reporting: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn forget(&self, peer: NodeId) {
@@ -38,15 +45,21 @@ impl Clock {
 }
 
 impl Inner {
+    fn local_time(&self, now: Duration) -> LocalTime {
+        let wall = self.host.wall();
+        self.clock.own.lock().read(now, wall, self.config.clock_tolerance)
+    }
+
     fn judge_clock(&self, voters: &[NodeId]) -> ClockCheck {
         let now = self.clock.origin.elapsed();
         let tolerance = self.config.clock_tolerance;
-        self.clock.clocks.lock().judge(now, self.me.id, self.host.wall(), voters.iter().copied(), tolerance)
+        let mine = self.local_time(now).current;
+        self.clock.clocks.lock().judge(now, self.me.id, mine, voters.iter().copied(), tolerance)
     }
 
     /// This node's wall clock in the format sent to peers.
     pub(super) fn wall_ms(&self) -> u64 {
-        u64::try_from(self.host.wall().0).unwrap_or(0)
+        u64::try_from(self.local_time(self.clock.origin.elapsed()).current.0).unwrap_or(0)
     }
 
     /// Records a peer's wall clock, or ignores it if it is 0 (absent). The Hello has a reading too, so that a new
@@ -74,7 +87,7 @@ impl Links {
     pub fn log_time(&self, previous: Millis, voters: impl FnOnce() -> Vec<NodeId>) -> Millis {
         let inner = &self.inner;
         let now = inner.clock.origin.elapsed();
-        let mine = inner.host.wall();
+        let mine = inner.local_time(now).current;
         let tolerance = inner.config.clock_tolerance;
         if inner.clock.clocks.lock().agree(now, mine, tolerance) {
             return mine.max(previous);
@@ -91,6 +104,17 @@ impl Links {
             }
         };
         time.max(previous)
+    }
+
+    /// Returns this node's time, and the jump of its clock that is not yet accepted.
+    pub fn local_time(&self) -> LocalTime {
+        self.inner.local_time(self.inner.clock.origin.elapsed())
+    }
+
+    /// Returns the milliseconds by which `log_time` is ahead of this node's clock, or 0 if that is within `link.clock_tolerance`.
+    pub fn lead_ms(&self, log_time: Millis) -> u64 {
+        let lead_ms = u64::try_from(log_time.0.saturating_sub(self.local_time().current.0)).unwrap_or(0);
+        if Duration::from_millis(lead_ms) > self.inner.config.clock_tolerance { lead_ms } else { 0 }
     }
 }
 

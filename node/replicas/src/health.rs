@@ -43,6 +43,8 @@ pub(super) struct HealthTask {
     notified: Arc<Mutex<BTreeSet<(NodeId, Generation)>>>,
     /// While replicas lag: when that is logged next.
     log_at: Option<Instant>,
+    /// Whether a jump of the clock has been logged, and still lasts.
+    has_clock_jump: bool,
     pace: ScanPace,
     meter: LoadMeter,
     /// The last load, and when it was measured.
@@ -60,6 +62,7 @@ impl HealthTask {
             sequence: 0,
             notified: Arc::default(),
             log_at: None,
+            has_clock_jump: false,
             pace,
             meter: LoadMeter::default(),
             load: None,
@@ -157,6 +160,14 @@ impl HealthTask {
     }
 
     fn log(&mut self, now: Instant, health: &NodeHealth) {
+        if health.clock_jump_ms != 0 && !self.has_clock_jump {
+            tracing::error!(
+                jump_ms = health.clock_jump_ms,
+                "this node's clock has jumped; correct it, or restart the node to accept it"
+            );
+        }
+        self.has_clock_jump = health.clock_jump_ms != 0;
+
         if health.lagging.is_empty() {
             self.log_at = None;
         } else if now >= *self.log_at.get_or_insert(now + LOG_INTERVAL) {
@@ -174,7 +185,11 @@ fn sample(context: &Context, now: Instant, load: Option<NodeLoad>) -> NodeSample
         let leader = group.leadership().borrow().leader;
         (group.id(), ReplicaSample { replica_id: group.replica().0, leader, progress: group.progress() })
     };
+    let shards_log_time = context.machines.shards().and_then(|shards| shards.log_time_max());
+    let log_time = context.registry.state().log_time().max(shards_log_time.unwrap_or_default());
     NodeSample {
+        clock_jump_ms: context.links.local_time().jump_ms,
+        log_time_lead_ms: context.links.lead_ms(log_time),
         replicas: context.groups.all().into_iter().filter(|group| !group.is_stopped()).map(replica).collect(),
         knows_cluster: context.registry.check_caught_up().is_ok(),
         write_duration: context.storage.write_duration(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
-use weft_cluster_base::ids::ShardId;
+use weft_cluster_base::ids::{Millis, ShardId};
 
 use super::ShardManager;
 use super::replica::ShardReplica;
@@ -83,5 +83,11 @@ impl ShardManager {
             proposed: replica.load.proposed_bytes.swap(0, Ordering::Relaxed),
         });
         samples.collect()
+    }
+
+    /// Returns the latest log time of this node's replicas.
+    pub fn log_time_max(&self) -> Option<Millis> {
+        let replicas: Vec<_> = self.replicas().values().cloned().collect();
+        replicas.iter().map(|replica| replica.state().shard.log_time()).max()
     }
 }

@@ -165,6 +165,11 @@ impl ShardReplica {
         self.shared.links.log_time(previous, voters)
     }
 
+    /// The time by which data is deleted for its age: log time, without a recent jump of the clocks.
+    pub(super) fn retention_time(&self, previous: Millis) -> Millis {
+        self.log_time(previous).min(self.shared.links.local_time().steady)
+    }
+
     /// Records that this node is the acting leader in `epoch`.
     pub(super) fn record_acting(&self, epoch: Epoch) {
         let mut since = self.acting_since.lock();

@@ -66,7 +66,7 @@ async fn due_trims(
     if limited.is_empty() {
         return Vec::new();
     }
-    let now = replica.log_time(log_time);
+    let now = replica.retention_time(log_time);
     let acked = limited.iter().filter(|(_, retention)| retention.acked()).map(|(id, _)| *id).collect();
     let limits = acked_limits.find(replica, acked, now).await;
 

@@ -10,6 +10,7 @@ mod bystanders;
 mod call_stats;
 mod calls;
 mod catch_up;
+mod clocks;
 mod combinations;
 mod commands;
 mod compaction;

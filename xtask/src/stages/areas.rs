@@ -66,7 +66,7 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area {
         paths: &["node/link", "node/host"],
-        scenarios: "edges host lagging scenarios slow transfers transport",
+        scenarios: "clocks edges host lagging scenarios slow transfers transport",
         seeds: true,
         checks: &[FAULTS, FLIGHTS],
         ..NONE

@@ -44,6 +44,10 @@ pub struct NodeSample {
     pub moves: Option<MoveProgress>,
     /// The highest registry index that a peer has reported.
     pub peers_registry_index: u64,
+    /// See `NodeHealth.clock_jump_ms`.
+    pub clock_jump_ms: i64,
+    /// See `NodeHealth.log_time_lead_ms`.
+    pub log_time_lead_ms: u64,
 }
 
 /// The state of one running replica.
@@ -116,6 +120,8 @@ impl HealthReporter {
             verified_replicas: sample.verified_replicas,
             moves: sample.moves,
             is_registry_stale,
+            clock_jump_ms: sample.clock_jump_ms,
+            log_time_lead_ms: sample.log_time_lead_ms,
         };
 
         let sequence = self.notice.as_ref().map_or(0, |(_, notice)| notice.sequence) + 1;
@@ -227,7 +233,9 @@ fn without_counts(health: &NodeHealth) -> NodeHealth {
         blocked: it.blocked.min(1),
         ..MoveProgress::default()
     });
-    NodeHealth { lagging, moves, fetched_bytes: 0, ..health.clone() }
+    let clock_jump_ms = health.clock_jump_ms.signum();
+    let log_time_lead_ms = health.log_time_lead_ms.min(1);
+    NodeHealth { lagging, moves, fetched_bytes: 0, clock_jump_ms, log_time_lead_ms, ..health.clone() }
 }
 
 /// Returns the nodes that this node sends its report to, each with its current start. `linked` are the peers whose link is up, which

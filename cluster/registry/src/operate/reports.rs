@@ -75,6 +75,7 @@ fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
     if report.is_disk_stalled {
         problems.push(format!("the disk of {name} is not completing writes"));
     }
+    problems.extend(describe_clock(&name, report));
     let lagging = lagging_voters(view, node, report);
     if !lagging.is_empty() {
         problems.push(format!("{name} is not in sync: {}", describe_lag(&lagging, report.fetched_bytes)));
@@ -93,6 +94,24 @@ fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
         problems.push(format!("{name} cannot reach {}", unreachable.join(", ")));
     }
     problems
+}
+
+fn describe_clock(name: &str, report: &NodeHealth) -> Option<String> {
+    let seconds = |ms: u64| ms.saturating_add(500) / 1_000;
+    if report.clock_jump_ms != 0 {
+        let direction = if report.clock_jump_ms > 0 { "ahead" } else { "back" };
+        return Some(format!(
+            "the clock of {name} has jumped {} s {direction}, which retention ignores for up to a day; correct the clock, or \
+             restart the node to accept the jump",
+            seconds(report.clock_jump_ms.unsigned_abs())
+        ));
+    }
+    (report.log_time_lead_ms > 0).then(|| {
+        format!(
+            "log time is {} s ahead of the clock of {name}, so time limits may be wrong; check the clocks of all nodes",
+            seconds(report.log_time_lead_ms)
+        )
+    })
 }
 
 fn describe_damage(view: &ClusterView, damage: &DamagedReplica) -> String {

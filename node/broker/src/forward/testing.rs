@@ -81,7 +81,9 @@ pub(super) async fn node_on(host: Arc<dyn Host>, shards: ShardConfig, enforces_a
         edge: false,
     };
     let bind = ([127, 0, 0, 1], 0).into();
-    let links = Links::start(host.clone(), LinkConfig::default(), bind, me, credentials, &tasks).await.expect("links");
+    // Tests advance the wall clock by hours.
+    let link = LinkConfig { clock_tolerance: Duration::from_secs(24 * 3_600), ..LinkConfig::default() };
+    let links = Links::start(host.clone(), link, bind, me, credentials, &tasks).await.expect("links");
     let gossip =
         Gossip::start(host.clone(), GossipConfig::default(), links.clone(), Vec::new(), storage.full_watch(), &tasks);
     let record = NodeRecord {

@@ -174,7 +174,7 @@ impl<'a> Driver<'a> {
     fn expiry(&self) -> Option<KafkaGroupCommand> {
         let view = self.replica.shared.view();
         let previous = self.replica.state().shard.log_time();
-        let now = self.replica.log_time(previous);
+        let now = self.replica.retention_time(previous);
         self.replica.state().shard.kafka_groups().expiry(self.epoch, now, &|topic| view.registry.topic_gone(topic))
     }
 

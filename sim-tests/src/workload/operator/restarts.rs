@@ -66,7 +66,10 @@ impl Operator {
 
     async fn wait_until_healthy(&self, node: usize) {
         let cluster = self.shared.connect_pinned(node).await.cluster();
-        while !cluster.status().await.is_ok_and(|status| status.healthy) {
+        // A plan's wrong clocks are never corrected.
+        let has_wrong_clock = self.shared.plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Clock { .. }));
+        let is_expected = |problem: &String| has_wrong_clock && problem.contains("the clock of");
+        while !cluster.status().await.is_ok_and(|status| status.problems.iter().all(is_expected)) {
             sleep(RETRY_DELAY).await;
         }
     }

@@ -1,0 +1,86 @@
+//! Wall clocks that jump, and are corrected.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use weft_sdk::{Ack, Client, Event, Retention};
+use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::queries::{connect, create_topic, eventually, read_all};
+use weft_sim::workload::{Phase, WorkloadContext};
+
+use super::scenarios::{ms, plan, run_scenario};
+
+const DAY_MS: i64 = 24 * 3_600_000;
+
+/// The clocks of `nodes` are two days ahead for `lasts`.
+fn jumping(seed: u64, nodes: &[usize], lasts: Duration) -> Plan {
+    let shift = |at, by_ms| nodes.iter().map(move |&node| (at, Fault::Clock { node, by_ms }));
+    let faults = shift(ms(0), 2 * DAY_MS).chain(shift(lasts, -2 * DAY_MS)).collect();
+    Plan { shards: 1, ..plan(seed, ms(120_000), faults) }
+}
+
+async fn publish(client: &Client, topic: &str, event: Event) -> turmoil::Result {
+    client.publish(topic, vec![event], Ack::Committed).await?.remove(0)?;
+    Ok(())
+}
+
+/// Stores an event that must be kept for a day, and starts the faults.
+async fn begin(shared: &WorkloadContext) -> turmoil::Result<Client> {
+    let client = connect(shared).await;
+    create_topic(&client, "kept", 1, Retention { age_ms: Some(DAY_MS as u64), ..Retention::default() }).await;
+    create_topic(&client, "locks", 1, Retention { compacted: Some(true), ..Retention::default() }).await;
+    create_topic(&client, "reminders", 1, Retention::default()).await;
+    publish(&client, "kept", weft_sdk::event("", "before")).await?;
+    shared.phase.send_replace(Phase::Storm);
+    Ok(client)
+}
+
+/// Stores a second event, and checks that the jump is reported.
+async fn write_during_jump(client: &Client) -> turmoil::Result {
+    publish(client, "kept", weft_sdk::event("", "during")).await?;
+    let status = client.cluster().status().await?;
+    assert!(!status.healthy && status.problems.concat().contains("has jumped 172800 s ahead"), "{status:?}");
+    Ok(())
+}
+
+async fn expect_correct_time_limits(client: &Client) -> turmoil::Result {
+    eventually("the cluster is healthy", async || client.cluster().status().await.ok().filter(|it| it.healthy)).await;
+    let deliver_at_ms = turmoil::since_epoch().unwrap_or_default().as_millis() as i64 + DAY_MS;
+    publish(client, "reminders", Event { deliver_at_ms, ..weft_sdk::event("", "in a day") }).await?;
+    let locks = client.key_value("locks");
+    locks.with_ttl(ms(2_000)).create("leader", "crashed").await?;
+    sleep(ms(6_000)).await;
+
+    assert!(read_all(client, "reminders").await.is_empty(), "the delayed event waits");
+    assert!(locks.get("leader").await?.is_none(), "the lock has expired");
+    assert_eq!(read_all(client, "kept").await.len(), 2);
+    Ok(())
+}
+
+#[test]
+fn a_short_jump_of_all_clocks_has_no_effect() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let client = begin(&shared).await?;
+        sleep(ms(3_000)).await;
+        write_during_jump(&client).await?;
+        expect_correct_time_limits(&client).await
+    }
+    run_scenario(jumping(7711, &[0, 1, 2], ms(6_000)), client);
+}
+
+#[test]
+fn a_lasting_jump_moves_delays_but_deletes_no_event() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let client = begin(&shared).await?;
+        let deliver_at_ms = turmoil::since_epoch().unwrap_or_default().as_millis() as i64 + DAY_MS;
+        publish(&client, "reminders", Event { deliver_at_ms, ..weft_sdk::event("", "in a day") }).await?;
+        sleep(ms(45_000)).await;
+        write_during_jump(&client).await?;
+        sleep(ms(6_000)).await;
+
+        assert_eq!(read_all(&client, "reminders").await.len(), 1);
+        assert_eq!(read_all(&client, "kept").await.len(), 2);
+        Ok(())
+    }
+    run_scenario(jumping(7712, &[0, 1, 2], ms(100_000)), client);
+}
