@@ -16,7 +16,7 @@ pub struct RaftConfig {
     pub bootstrap_expect: u32,
     /// Number of shards in a cluster that this node bootstraps: a power of two, fixed for the cluster's lifetime.
     pub shards: u32,
-    /// Replicas per shard, limited to the number of nodes at bootstrap.
+    /// Replicas per shard in a cluster that this node bootstraps, once it has enough nodes.
     pub replication: u32,
     /// Time between heartbeats of the registry's leader.
     #[serde(with = "humantime_serde")]
