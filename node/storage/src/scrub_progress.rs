@@ -49,7 +49,12 @@ impl ScrubProgress {
     pub(super) fn read(disk: &dyn Disk, dir: &Path, now: Millis) -> ScrubProgress {
         let path = dir.join(FILE);
         let read = envelope::read_file(disk, &path).and_then(|bytes| envelope::unseal(&path, MAGIC, VERSION, &bytes));
-        read.unwrap_or_else(|_| ScrubProgress { verified_since_ms: now.0, ..ScrubProgress::default() })
+        read.unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, "the scrub's progress is lost; it starts over");
+            }
+            ScrubProgress { verified_since_ms: now.0, ..ScrubProgress::default() }
+        })
     }
 
     /// Replaces the file. Durable on return.

@@ -320,6 +320,14 @@ fn damage_to_a_body_of_the_log_fences_the_group() {
 }
 
 #[test]
+fn a_deleted_body_file_of_the_log_fences_the_group() {
+    let disk = MemoryDisk::default();
+    four_entries(&disk);
+    missing::delete(&disk, &files_with(&disk, "bodies")[0]);
+    assert!(run_process(&disk, &config(), async |_, recovered, _| recovered[0].fenced.is_some()));
+}
+
+#[test]
 fn a_fence_from_a_body_file_ends_once_the_file_is_intact() {
     let disk = MemoryDisk::default();
     four_entries(&disk);
