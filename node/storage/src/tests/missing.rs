@@ -261,16 +261,17 @@ fn the_record_costs_two_syncs_per_file_and_needs_no_space_or_descriptor() {
 #[test]
 fn a_missing_or_older_checkpoint_file_is_reported_and_loses_nothing() {
     let faults: [(fn(&MemoryDisk, &[u8], &[u8]), &str); 3] = [
-        (|disk, _, _| delete(disk, &path("MANIFEST-4")), "MANIFEST-4 is missing"),
+        (|disk, _, _| delete(disk, &path("MANIFEST-8")), "MANIFEST-8 is missing"),
         (|disk, current, _| place(disk, &path("CURRENT"), current), "CURRENT is an older version"),
-        (|disk, _, manifest| place(disk, &path("MANIFEST-4"), manifest), "has the contents of manifest 1"),
+        (|disk, _, manifest| place(disk, &path("MANIFEST-8"), manifest), "has the contents of manifest 1"),
     ];
     for (fault, problem) in faults {
         let disk = killed_disk(5);
         let [current, manifest] = run_process(&disk, &small(), async |storage, _, _| {
             storage.checkpoint().await.unwrap();
             let first = ["CURRENT", "MANIFEST-1"].map(|name| disk.bytes(&path(name)).unwrap());
-            for _ in 0..3 {
+            // Without a copy, the previous manifest suffices only if the last checkpoint has released no journal file.
+            for _ in 0..7 {
                 storage.checkpoint().await.unwrap();
             }
             first
