@@ -17,6 +17,8 @@ use super::{Inner, Links};
 pub(super) const CLOCK_SEND_INTERVAL: Duration = Duration::from_secs(2);
 /// Every connected peer sends a new reading within this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(5);
+/// The feature level from which a shard's entry can rewind log time.
+const REWIND_LEVEL: u32 = 7;
 /// The minimum interval between log messages about a wrong clock.
 const LOG_EVERY: Duration = Duration::from_secs(600);
 
@@ -25,6 +27,8 @@ pub(super) struct Clock {
     origin: Instant,
     clocks: Mutex<Clocks>,
     own: Mutex<SteadyClock>,
+    /// Whether this node's steady time has been found not to be behind log time.
+    is_plausible: AtomicBool,
     /// Whether a wrong clock is being confirmed, or was logged recently.
     is_reporting: AtomicBool,
 }
@@ -35,6 +39,7 @@ impl Clock {
             origin: Instant::now(),
             clocks: Mutex::default(),
             own: Mutex::default(),
+            is_plausible: AtomicBool::new(false),
             is_reporting: AtomicBool::new(false),
         }
     }
@@ -48,6 +53,23 @@ impl Inner {
     fn local_time(&self, now: Duration) -> LocalTime {
         let wall = self.host.wall();
         self.clock.own.lock().read(now, wall, self.config.clock_tolerance)
+    }
+
+    /// Returns `time` if it is later than `previous`, or if it undoes a jump. Otherwise returns `previous`.
+    ///
+    /// Log time must not follow a clock that is wrongly behind: retention would delete the events of that period early.
+    fn next_log_time(&self, previous: Millis, time: Millis, steady: Millis) -> Millis {
+        if time >= previous {
+            return time;
+        }
+        let is_corrected = !self.is_within_tolerance(time, previous)
+            && self.is_within_tolerance(time, steady)
+            && self.clock.is_plausible.load(Ordering::Relaxed);
+        if is_corrected && self.level() >= REWIND_LEVEL { time } else { previous }
+    }
+
+    fn is_within_tolerance(&self, one: Millis, other: Millis) -> bool {
+        Duration::from_millis(one.0.abs_diff(other.0)) <= self.config.clock_tolerance
     }
 
     fn judge_clock(&self, voters: &[NodeId]) -> ClockCheck {
@@ -80,17 +102,17 @@ impl Inner {
 
 impl Links {
     /// Returns the log time for an entry of a group that this node leads: the wall clock, or the median of the voters'
-    /// clocks if this node's differs from it by more than `link.clock_tolerance`. The result is never before
-    /// `previous`.
+    /// clocks if this node's differs from it by more than `link.clock_tolerance`. The result is before
+    /// `previous` only after a jump of the clocks was corrected, and the entry must then rewind log time.
     ///
     /// `voters` is called only if some peer's clock is far from this node's.
     pub fn log_time(&self, previous: Millis, voters: impl FnOnce() -> Vec<NodeId>) -> Millis {
         let inner = &self.inner;
         let now = inner.clock.origin.elapsed();
-        let mine = inner.local_time(now).current;
+        let LocalTime { current: mine, steady, .. } = inner.local_time(now);
         let tolerance = inner.config.clock_tolerance;
         if inner.clock.clocks.lock().agree(now, mine, tolerance) {
-            return mine.max(previous);
+            return inner.next_log_time(previous, mine, steady);
         }
         let voters = voters();
         let time = match inner.judge_clock(&voters) {
@@ -103,7 +125,15 @@ impl Links {
                 median
             }
         };
-        time.max(previous)
+        inner.next_log_time(previous, time, steady)
+    }
+
+    /// Takes the latest log time of replicas that have caught up. Unless that is ahead, this node may undo later jumps.
+    pub fn check_clock(&self, log_time: Millis) {
+        let steady = self.local_time().steady;
+        if log_time <= steady || self.inner.is_within_tolerance(log_time, steady) {
+            self.inner.clock.is_plausible.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns this node's time, and the jump of its clock that is not yet accepted.
@@ -113,8 +143,8 @@ impl Links {
 
     /// Returns the milliseconds by which `log_time` is ahead of this node's clock, or 0 if that is within `link.clock_tolerance`.
     pub fn lead_ms(&self, log_time: Millis) -> u64 {
-        let lead_ms = u64::try_from(log_time.0.saturating_sub(self.local_time().current.0)).unwrap_or(0);
-        if Duration::from_millis(lead_ms) > self.inner.config.clock_tolerance { lead_ms } else { 0 }
+        let mine = self.local_time().current;
+        if log_time <= mine || self.inner.is_within_tolerance(log_time, mine) { 0 } else { log_time.0.abs_diff(mine.0) }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_cluster_base::ids::{Generation, NodeId, RaftGroup};
+use weft_cluster_base::ids::{Generation, Millis, NodeId, RaftGroup};
 use weft_cluster_control::health::{
     HealthReporter, LoadMeter, NodeSample, REPEAT_INTERVAL, ReplicaSample, ReplicaUsage, recipients,
 };
@@ -102,7 +102,12 @@ impl HealthTask {
         if *context.draining.borrow() && !view.is_stopping(context.me) {
             context.registry.mark_stopping(context.me);
         }
-        let sample = sample(&context, now, self.measure_load(now, &view));
+        let shards_log_time = context.machines.shards().and_then(|shards| shards.log_time_max());
+        let log_time = view.registry.log_time().max(shards_log_time.unwrap_or_default());
+        if view.report_of(context.me).is_some_and(|report| !report.is_starting) {
+            context.links.check_clock(log_time);
+        }
+        let sample = sample(&context, now, log_time, self.measure_load(now, &view));
         self.pace.record(sample.replicas.len());
         let knows_cluster = sample.knows_cluster;
         let notice = self.reporter.observe(now.into_std(), &view, sample).clone();
@@ -177,7 +182,7 @@ impl HealthTask {
     }
 }
 
-fn sample(context: &Context, now: Instant, load: Option<NodeLoad>) -> NodeSample {
+fn sample(context: &Context, now: Instant, log_time: Millis, load: Option<NodeLoad>) -> NodeSample {
     let peers_registry_index = context.health.lock().registry_index_max();
     // Read before the damage, so that a report never has the end of a scrub without its findings.
     let verified_replicas = context.verified.lock().values().copied().collect();
@@ -185,8 +190,6 @@ fn sample(context: &Context, now: Instant, load: Option<NodeLoad>) -> NodeSample
         let leader = group.leadership().borrow().leader;
         (group.id(), ReplicaSample { replica_id: group.replica().0, leader, progress: group.progress() })
     };
-    let shards_log_time = context.machines.shards().and_then(|shards| shards.log_time_max());
-    let log_time = context.registry.state().log_time().max(shards_log_time.unwrap_or_default());
     NodeSample {
         clock_jump_ms: context.links.local_time().jump_ms,
         log_time_lead_ms: context.links.lead_ms(log_time),

@@ -205,6 +205,7 @@ impl Owner {
             previous = state.shard.log_time();
         }
         entry.log_time_ms = self.replica.log_time(previous).0;
+        entry.rewinds_log_time = entry.log_time_ms < previous.0;
         entry.indexes_delayed = true;
         for work in &works {
             match work {

@@ -42,7 +42,9 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
         }
         kafka_groups::resume(&replica);
         let trims = due_trims(&replica, &mut ages, &mut tombstones, &mut acked_limits).await;
-        if !trims.is_empty()
+        // An idle shard needs an entry to rewind its log time.
+        let applied = replica.state().shard.log_time();
+        if (!trims.is_empty() || replica.log_time(applied) < applied)
             && let Err(error) = commit(&replica, trims, None).await
         {
             tracing::debug!(shard = %replica.shard, reason = error.message, "cannot commit retention; retrying at the next interval");

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use weft_sdk::{Ack, Client, Event, Retention};
+use weft_proto::v1::schedule::When;
+use weft_sdk::{Ack, Client, Event, Retention, Schedule};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::queries::{connect, create_topic, eventually, read_all};
 use weft_sim::workload::{Phase, WorkloadContext};
@@ -44,7 +45,6 @@ async fn write_during_jump(client: &Client) -> turmoil::Result {
 }
 
 async fn expect_correct_time_limits(client: &Client) -> turmoil::Result {
-    eventually("the cluster is healthy", async || client.cluster().status().await.ok().filter(|it| it.healthy)).await;
     let deliver_at_ms = turmoil::since_epoch().unwrap_or_default().as_millis() as i64 + DAY_MS;
     publish(client, "reminders", Event { deliver_at_ms, ..weft_sdk::event("", "in a day") }).await?;
     let locks = client.key_value("locks");
@@ -63,6 +63,8 @@ fn a_short_jump_of_all_clocks_has_no_effect() {
         let client = begin(&shared).await?;
         sleep(ms(3_000)).await;
         write_during_jump(&client).await?;
+        eventually("the cluster is healthy", async || client.cluster().status().await.ok().filter(|it| it.healthy))
+            .await;
         expect_correct_time_limits(&client).await
     }
     run_scenario(jumping(7711, &[0, 1, 2], ms(6_000)), client);
@@ -83,4 +85,51 @@ fn a_lasting_jump_moves_delays_but_deletes_no_event() {
         Ok(())
     }
     run_scenario(jumping(7712, &[0, 1, 2], ms(100_000)), client);
+}
+
+#[test]
+fn time_limits_follow_clocks_that_are_corrected_late() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let client = begin(&shared).await?;
+        let schedule = async |name: &str| {
+            create_topic(&client, name, 1, Retention::default()).await;
+            let when = Some(When::EveryMs(10_000));
+            client
+                .schedules()
+                .create(Schedule { name: name.into(), topic: name.into(), when, ..Schedule::default() })
+                .await
+        };
+        schedule("earlier").await?;
+        sleep(ms(40_000)).await;
+        write_during_jump(&client).await?;
+        sleep(ms(15_000)).await;
+        expect_correct_time_limits(&client).await?;
+
+        let ticks = async || read_all(&client, "earlier").await.len();
+        let before = ticks().await;
+        sleep(ms(11_000)).await;
+        let after = ticks().await;
+        assert!(after > before, "{before:?} {after:?}");
+        Ok(())
+    }
+    for (seed, nodes) in [(7713, &[0, 1, 2][..]), (7714, &[1, 2][..])] {
+        run_scenario(jumping(seed, nodes, ms(45_000)), client);
+    }
+}
+
+/// Events that were stored meanwhile would otherwise be two days old after the correction.
+#[test]
+fn log_time_does_not_follow_clocks_that_jump_back() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let client = begin(&shared).await?;
+        sleep(ms(40_000)).await;
+        create_topic(&client, "new", 1, Retention { age_ms: Some(DAY_MS as u64), ..Retention::default() }).await;
+        publish(&client, "new", weft_sdk::event("", "during")).await?;
+        sleep(ms(18_000)).await;
+        assert_eq!(read_all(&client, "new").await.len(), 1);
+        Ok(())
+    }
+    let shift = |at, by_ms| (0..3).map(move |node| (at, Fault::Clock { node, by_ms }));
+    let faults = shift(ms(0), -2 * DAY_MS).chain(shift(ms(45_000), 2 * DAY_MS)).collect();
+    run_scenario(Plan { shards: 1, ..plan(7715, ms(120_000), faults) }, client);
 }

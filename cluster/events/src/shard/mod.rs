@@ -7,7 +7,7 @@
 //! # Protocol
 //!
 //! **Determinism.** `apply` sees only the state, the entry and its log position, never the registry or a clock. Log
-//! time comes from the entry and never decreases. Replicas of different versions must reach the same state, so every
+//! time comes from the entry, and decreases only if the entry rewinds it. Replicas of different versions must reach the same state, so every
 //! limit that `apply` enforces, and every text that it stores, is part of the replication protocol. New behaviour needs
 //! a new field, which leaders set only from a new feature level. Only [`Compaction::rewritten`] and [`AbortedRanges`] may
 //! differ between replicas.
@@ -154,6 +154,9 @@ impl State {
         let restores = restore::check_all(entry.restores, entry.indexes_delayed)?;
         let timed = entry.timed.map(timed::check).transpose()?;
         self.advance(at);
+        if entry.rewinds_log_time {
+            self.rewind(Millis(entry.log_time_ms));
+        }
         self.log_time = self.log_time.max(Millis(entry.log_time_ms));
         if entry.recovered_offset_floor > 0 {
             self.begin_recovered_history(entry.recovered_offset_floor);

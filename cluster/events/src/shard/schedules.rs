@@ -73,6 +73,13 @@ impl Schedules {
         (progress.ticks, progress.last) = (tick.number, Millis(tick.at_ms));
     }
 
+    /// Lets the schedules continue from `now`, although they have fired for later times.
+    pub(super) fn rewind(&mut self, now: Millis) {
+        for progress in self.all.values_mut() {
+            progress.last = progress.last.min(now);
+        }
+    }
+
     pub(super) fn forget(&mut self, id: ScheduleId) {
         self.all.remove(&id);
         self.dropped.insert(id);

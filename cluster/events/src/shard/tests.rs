@@ -147,6 +147,19 @@ fn log_time_never_goes_back() {
 }
 
 #[test]
+fn only_an_entry_that_says_so_rewinds_log_time() {
+    let mut state = State::default();
+    for (index, (log_time_ms, rewinds_log_time, expected)) in
+        (1..).zip([(900, false, 900), (5, false, 900), (6, true, 6), (8, true, 8)])
+    {
+        let entry = ShardEntry { log_time_ms, rewinds_log_time, ..ShardEntry::default() };
+        state.apply(LogPosition { term: 1, index }, entry, &mut Outcome::default()).expect("it has no batch");
+        assert_eq!(state.log_time(), Millis(expected));
+    }
+    assert_eq!(ShardEntry { rewinds_log_time: true, ..ShardEntry::default() }.encode_to_vec(), [176, 9, 1]);
+}
+
+#[test]
 fn only_the_next_sequence_is_stored() {
     let mut bench = Bench::new();
     assert_eq!(bench.short(from(9, 1, 1, 1)), Err(ErrorCode::SequenceGap));

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use weft_batch::Batch;
-use weft_cluster_base::ids::{GroupId, LogPosition, Offset, PartitionId, ScheduleId, TopicId};
+use weft_cluster_base::ids::{GroupId, LogPosition, Millis, Offset, PartitionId, ScheduleId, TopicId};
 use weft_proto::internal::v1::{Fire, Tick, TimedCommands};
 
 use super::append::read;
@@ -29,6 +29,19 @@ pub(super) fn check(commands: TimedCommands) -> Result<CheckedTimers, ApplyError
 }
 
 impl State {
+    /// Sets log time back, together with the times that would otherwise hold work up until it has returned to them.
+    pub(super) fn rewind(&mut self, now: Millis) {
+        let step_ms = self.log_time.0.saturating_sub(now.0).max(0);
+        self.log_time = self.log_time.min(now);
+        self.schedules.rewind(now);
+        for partition in self.partitions.values_mut() {
+            partition.filling.since = partition.filling.since.min(now);
+            for retry in partition.groups.values_mut().flat_map(|group| group.failed.values_mut()) {
+                retry.due = Millis(retry.due.0.saturating_sub(step_ms));
+            }
+        }
+    }
+
     pub(super) fn run_timed(&mut self, at: LogPosition, checked: CheckedTimers, out: &mut Outcome) {
         let CheckedTimers { mut commands, fires, ticks } = checked;
         if self.is_sealed() {

@@ -25,7 +25,8 @@ pub fn decision(record: &TransactionRecord) -> Option<bool> {
 
 /// Whether the transaction is undecided and has timed out at log time `now`.
 pub fn is_overdue(record: &TransactionRecord, now: Millis) -> bool {
-    record.state() == State::Ongoing && now.0.saturating_sub(record.started_ms) >= i64::from(record.timeout_ms)
+    // A transaction begins in the future if log time was rewound since.
+    record.state() == State::Ongoing && now.0.abs_diff(record.started_ms) >= u64::from(record.timeout_ms)
 }
 
 /// Whether another cluster's record of an ID replaces this cluster's. One with the same producer is a repeated import, which must not

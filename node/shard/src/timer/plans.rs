@@ -22,7 +22,8 @@ struct SchedulePlan {
     record: Arc<ScheduleRecord>,
     /// `None` if this version cannot parse the schedule.
     plan: Option<Plan>,
-    ticks: u64,
+    /// The progress and the time from which `next` was computed.
+    basis: (Progress, Millis),
     next: Option<Millis>,
 }
 
@@ -66,13 +67,14 @@ impl SchedulePlan {
         });
         let plan = plan.ok();
         let next = plan.as_ref().and_then(|plan| plan.next(progress.last, now));
-        SchedulePlan { record: record.clone(), plan, ticks: progress.ticks, next }
+        SchedulePlan { record: record.clone(), plan, basis: (*progress, now), next }
     }
 
     fn next(&mut self, progress: &Progress, now: Millis) -> Option<Millis> {
         // Recompute a due time, because the tick may have been missed, in which case the schedule's policy decides.
-        if self.ticks != progress.ticks || self.next.is_some_and(|next| next <= now) {
-            self.ticks = progress.ticks;
+        let (known, computed_at) = self.basis;
+        if known != *progress || now < computed_at || self.next.is_some_and(|next| next <= now) {
+            self.basis = (*progress, now);
             self.next = self.plan.as_ref().and_then(|plan| plan.next(progress.last, now));
         }
         self.next

@@ -116,7 +116,7 @@ impl<'a> Supervisor<'a> {
     fn check_participants(&mut self, state: &State, now: Millis) {
         let mut overdue = BTreeMap::<TransactionKey, (OpenTransactionState, Vec<TransactionParticipant>)>::new();
         for (participant, open) in state.open_transactions() {
-            if now.0.saturating_sub(open.opened_ms) >= i64::from(open.timeout_ms) + ORPHAN_GRACE_MS {
+            if now.0.saturating_sub(open.opened_ms).saturating_abs() >= i64::from(open.timeout_ms) + ORPHAN_GRACE_MS {
                 let key = (open.producer.unwrap_or_default().id, open.number);
                 overdue.entry(key).or_insert_with(|| (open.clone(), Vec::new())).1.push(participant);
             }
