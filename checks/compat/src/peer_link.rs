@@ -15,9 +15,9 @@ use weft_proto::internal::v1::Hello;
 use crate::node::Node;
 
 const ALPN: &[u8] = b"weft-link/1";
-/// The first bytes of a stream: its kind and the control traffic class.
-const HELLO_STREAM: [u8; 2] = [0, 0];
-const REQUEST_STREAM: [u8; 2] = [1, 0];
+/// The first bytes of a stream: its kind, the control traffic class and, after the Hello, the stripe.
+const HELLO_STREAM: &[u8] = &[0, 0];
+const REQUEST_STREAM: &[u8] = &[1, 0, 0];
 /// A request's number and flags.
 const REQUEST_HEADER: [u8; 9] = [0, 0, 0, 0, 0, 0, 0, 1, 0];
 const GOSSIP_DATAGRAM: u8 = 4;
@@ -88,8 +88,8 @@ impl PeerLink {
 }
 
 /// Writes the first frame of a stream and reads the first frame of the response.
-async fn exchange((send, receive): &mut (SendStream, RecvStream), start: [u8; 2], frame: &[u8]) -> Result<Vec<u8>> {
-    send.write_all(&[&start[..], &u32::try_from(frame.len())?.to_be_bytes(), frame].concat()).await?;
+async fn exchange((send, receive): &mut (SendStream, RecvStream), start: &[u8], frame: &[u8]) -> Result<Vec<u8>> {
+    send.write_all(&[start, &u32::try_from(frame.len())?.to_be_bytes(), frame].concat()).await?;
     let mut length = [0; 4];
     receive.read_exact(&mut length).await?;
     let mut response = vec![0; u32::from_be_bytes(length) as usize];
