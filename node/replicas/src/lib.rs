@@ -291,6 +291,11 @@ impl ReplicaManager {
     async fn start_recovered(&self) {
         let recovered = std::mem::take(&mut *self.recovered.lock());
         for found in recovered {
+            // A shutdown after a migration would miss the replicas that start later. This must not return either, because
+            // reconciliation would start them without their checkpoints.
+            if *self.context.draining.borrow() {
+                std::future::pending::<()>().await;
+            }
             self.context.groups.recover(found).await;
         }
     }

@@ -40,7 +40,9 @@ pub(super) async fn run(context: &Context) -> String {
     loop {
         let state = context.registry.state();
         let Some(problem) = migration_problem(&state) else { return std::future::pending().await };
-        if let Some(peer) = context.links.peers().iter().find(|peer| peer.level_max < context.record.level_max) {
+        // An edge node serves nothing without the others, so the migration waits for it as for a stopped node.
+        let peers = context.links.peers();
+        if let Some(peer) = peers.iter().find(|peer| !peer.edge && peer.level_max < context.record.level_max) {
             return format!(
                 "FEATURE_LEVEL: the cluster runs at feature level {}, but a rolling upgrade needs level {SERVING_LEVEL_MIN}, and \
                  `{}` runs an earlier release. Run `weft cluster upgrade finalize` and start this node again, or stop all nodes and \

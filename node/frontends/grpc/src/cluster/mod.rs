@@ -145,6 +145,8 @@ impl cluster_server::Cluster for ClusterService {
 
     async fn get_version(&self, _: Request<v1::GetVersionRequest>) -> RpcResult<v1::Version> {
         let view = self.cluster.current_view();
+        // A client that sees the old level gives up, although this node is about to raise it.
+        let view = if operate::needs_migration(&view.registry) { self.cluster.view().map_err(status)? } else { view };
         Ok(Response::new(v1::Version {
             version: version().into(),
             feature_level: view.registry.level(),
