@@ -9,7 +9,7 @@ use weft_common::SERVING_LEVEL_MIN;
 
 use crate::recorded_clusters::RECORDINGS;
 use crate::release::{Binaries, Release, ReleasedBinary};
-use crate::{durable_calls, interfaces, past, refusals, stored};
+use crate::{dead_node, durable_calls, interfaces, past, refusals, stored};
 
 /// The checks mostly wait for nodes, so more of them run at once than there are cores.
 const CONCURRENT_CHECKS: usize = 6;
@@ -35,6 +35,7 @@ pub(crate) fn recordings(binary: &Path, only: &str) -> Result<bool> {
     for recording in RECORDINGS {
         checks.add(format!("cluster {recording}"), move || recording.check(binary));
     }
+    checks.add("startup tasks during a migration".into(), move || dead_node::check_startup_tasks(binary));
     for release in Release::all()? {
         checks.add(format!("{release}: data directory"), move || stored::check_data(binary, release));
         checks.add(format!("{release}: formats"), move || stored::check_formats(release));
@@ -56,6 +57,7 @@ pub(crate) fn upgrade_paths(binary: &Path, released: &Binaries, only: &str) -> R
             checks.add(format!("{release}: still running"), move || {
                 refusals::check_running(binary, path, released.of(Release(SERVING_LEVEL_MIN))?)
             });
+            checks.add(format!("{release}: new commands"), move || refusals::check_commands(binary, path));
         }
         if release.has_kafka() {
             checks.add(format!("{release}: Kafka offsets and pinned leaders"), move || past::check(binary, path));

@@ -54,6 +54,11 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Adds a setting to the later starts of all nodes.
+    pub(crate) fn set(&mut self, key: &str, value: &str) {
+        self.members.iter_mut().for_each(|member| member.spec.settings.push(format!("{key}={value}")));
+    }
+
     pub(crate) fn unpack(&self, index: usize, archive: &Path) -> Result<()> {
         archive::unpack(archive, &self.members[index].sandbox.path("data"))
     }

@@ -7,6 +7,7 @@ mod breaks;
 mod check;
 mod cluster;
 mod configuration;
+mod dead_node;
 mod descriptors;
 mod durable_calls;
 mod endpoints;

@@ -131,13 +131,15 @@ pub(crate) struct NodeSpec {
     /// The node bootstraps a cluster once this many nodes have met.
     bootstrap_expect: usize,
     pub(crate) seeds: Vec<String>,
+    /// Further settings, each as `KEY=VALUE`.
+    pub(crate) settings: Vec<String>,
 }
 
 impl NodeSpec {
     pub(crate) fn new(name: &'static str, bootstrap_expect: usize) -> Result<NodeSpec> {
         let free = weft_e2e::cluster::free_ports(4)?;
         let ports = [0, 1, 2, 3].map(|index| free[index]);
-        Ok(NodeSpec { name, ports, bootstrap_expect, seeds: Vec::new() })
+        Ok(NodeSpec { name, ports, bootstrap_expect, seeds: Vec::new(), settings: Vec::new() })
     }
 
     fn addresses(&self) -> [String; 4] {
@@ -173,6 +175,7 @@ impl Node {
         command.args(certificate_flags(spec.name));
         command.args(spec.seeds.iter().map(|seed| format!("--seed={seed}")));
         command.args(SETTINGS.map(|setting| format!("--set={setting}")));
+        command.args(spec.settings.iter().map(|setting| format!("--set={setting}")));
         // The factor must be odd, and is capped at the number of nodes.
         command.arg(format!("--set=raft.replication={}", spec.bootstrap_expect | 1));
         command.arg(format!("--set=kafka.listen={kafka_address}"));
@@ -231,7 +234,12 @@ impl Node {
 
     /// Runs the node's own binary with `--json` against it, and returns the JSON documents that it printed.
     pub(crate) fn cli(&self, arguments: &[impl AsRef<std::ffi::OsStr>]) -> Result<Vec<Value>> {
-        let mut command = self.sandbox.command();
+        self.cli_of(&self.sandbox.binary, arguments)
+    }
+
+    /// Like [`Node::cli`], with the CLI of another release.
+    pub(crate) fn cli_of(&self, binary: &Path, arguments: &[impl AsRef<std::ffi::OsStr>]) -> Result<Vec<Value>> {
+        let mut command = self.sandbox.with_binary(binary).command();
         let output = self.sandbox.run(command.args(["--json", "--server", &self.client_address]).args(arguments))?;
         let documents = serde_json::Deserializer::from_str(&output).into_iter().collect::<Result<_, _>>();
         documents.with_context(|| format!("the output is not JSON: {output}"))

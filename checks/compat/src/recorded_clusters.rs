@@ -8,16 +8,18 @@ use rustix::process::Signal;
 
 use crate::cluster::Cluster;
 use crate::facts::{self, Facts, require_all};
-use crate::node::{NAMES, wait_until};
+use crate::node::NAMES;
 use crate::release::{Binaries, Release, gate_path};
 use crate::scenario::Scenario;
-use crate::{standby, stored};
+use crate::{dead_node, standby, stored};
 
+pub(crate) const DEAD_NODE: Recording =
+    Recording { history: History::DeadNode { upgraded_to: Release(6) }, release: Release(5) };
 pub(crate) const RECORDINGS: [Recording; 8] = [
     Recording { history: History::Killed, release: Release(3) },
     Recording { history: History::Killed, release: Release(4) },
     Recording { history: History::Killed, release: Release(5) },
-    Recording { history: History::DeadNode { upgraded_to: Release(6) }, release: Release(5) },
+    DEAD_NODE,
     Recording { history: History::Standby, release: Release(5) },
     Recording { history: History::Standby, release: Release(6) },
     Recording { history: History::Unfinalized { upgraded_to: Release(6) }, release: Release(3) },
@@ -31,7 +33,7 @@ const EXPECTED: &str = "expected.txt";
 pub(crate) struct Recording {
     history: History,
     /// The release that created the cluster, and whose feature level it has.
-    release: Release,
+    pub(crate) release: Release,
 }
 
 #[derive(Clone, Copy)]
@@ -90,6 +92,13 @@ impl Recording {
         names.iter().map(|name| self.path(&format!("{name}.tar.zst"))).collect()
     }
 
+    /// Prepares three nodes, of which the first have the recorded data directories.
+    pub(crate) fn unpack(self, binary: &Path) -> Result<Cluster> {
+        let cluster = Cluster::new(binary, NAMES.len())?;
+        self.archives().iter().enumerate().try_for_each(|(index, archive)| cluster.unpack(index, archive))?;
+        Ok(cluster)
+    }
+
     fn record(self, binaries: &Binaries) -> Result<()> {
         let first = binaries.of(self.release)?;
         let last = match self.history {
@@ -128,7 +137,7 @@ impl Recording {
         let cluster = match self.history {
             History::Killed | History::Unfinalized { .. } => Cluster::open(released, &archives)?,
             History::DeadNode { .. } => {
-                let mut cluster = unpack_survivors(released, &archives)?;
+                let mut cluster = self.unpack(released)?;
                 start_until_ready(&mut cluster, released, archives.len())?;
                 cluster
             }
@@ -146,7 +155,11 @@ impl Recording {
 
         let cluster = match self.history {
             History::Killed | History::Unfinalized { .. } => Cluster::open(binary, &archives)?,
-            History::DeadNode { .. } => self.remove_dead_node(binary)?,
+            History::DeadNode { .. } => {
+                let mut cluster = self.unpack(binary)?;
+                dead_node::remove(&mut cluster, binary, self.release)?;
+                cluster
+            }
             History::Standby => {
                 let switched = standby::switch(binary, &archives[0], &archives[1]).context("switch")?;
                 verify(switched.node(0)).context("after a switch")?;
@@ -154,27 +167,6 @@ impl Recording {
             }
         };
         stored::check_opened(cluster, binary, self.release, verify)
-    }
-
-    /// Checks that the survivors wait for the dead node and name the remedy, and applies it.
-    fn remove_dead_node(self, binary: &Path) -> Result<Cluster> {
-        let mut cluster = unpack_survivors(binary, &self.archives())?;
-        cluster.start(0, binary)?;
-        cluster.start(1, binary)?;
-        wait_until(|| {
-            let logs = cluster.node(0).log()? + &cluster.node(1).log()?;
-            let has_remedy = logs.lines().any(|line| line.contains("n3") && line.contains("weft cluster remove"));
-            ensure!(has_remedy, "no node names the dead node and the remedy:\n{logs}");
-            Ok(())
-        })?;
-
-        let node = cluster.node(0);
-        ensure!(node.require_ready().is_err(), "a node is ready although the feature level cannot rise");
-        cluster.require_level(self.release.feature_level())?;
-        node.cli(&["cluster", "members"])?;
-        node.cli(&["cluster", "remove", "n3"])?;
-        cluster.wait_until_healthy()?;
-        Ok(cluster)
     }
 }
 
@@ -198,12 +190,6 @@ fn write_killed(binary: &Path, scenario: &Scenario) -> Result<Cluster> {
 fn pack(mut cluster: Cluster, archives: &[PathBuf]) -> Result<()> {
     cluster.kill_all();
     archives.iter().enumerate().try_for_each(|(index, archive)| cluster.pack(index, archive))
-}
-
-fn unpack_survivors(binary: &Path, archives: &[PathBuf]) -> Result<Cluster> {
-    let cluster = Cluster::new(binary, NAMES.len())?;
-    archives.iter().enumerate().try_for_each(|(index, archive)| cluster.unpack(index, archive))?;
-    Ok(cluster)
 }
 
 /// Starts the first `count` nodes. A cluster with a dead node becomes ready, but not healthy.

@@ -30,11 +30,7 @@ pub(crate) fn check_unfinalized(binary: &Path, old: &Path, last: &Path) -> Resul
     })?;
 
     // An operator who has installed the new package has only its CLI.
-    let node = cluster.node(0);
-    let sandbox = node.sandbox.with_binary(binary);
-    for command in [&["status"][..], &["members"], &["upgrade", "finalize"]] {
-        sandbox.run(sandbox.command().args(["--server", &node.client_address, "cluster"]).args(command))?;
-    }
+    cluster.node(0).cli_of(binary, &["cluster", "upgrade", "finalize"])?;
     cluster.roll(binary).context("roll after finalizing")?;
     cluster.require_level(SERVING_LEVEL_MIN)?;
     require_all(&expected, &query(cluster.node(UPGRADED))?)
@@ -54,6 +50,31 @@ pub(crate) fn check_running(binary: &Path, old: &Path, last: &Path) -> Result<()
     require_all(&expected, &query(cluster.node(UPGRADED))?)?;
     cluster.roll(last).context("roll back")?;
     require_all(&expected, &query(cluster.node(UPGRADED))?).context("after a rollback")
+}
+
+/// The commands that prepare an upgrade work against a cluster that runs `old`. Other commands name the remedy.
+pub(crate) fn check_commands(binary: &Path, old: &Path) -> Result<()> {
+    let mut cluster = Cluster::bootstrap(old, 3)?;
+    let level = cluster.node(0).feature_level()?;
+    cluster.kill(2);
+    let node = cluster.node(0);
+    let cli = |arguments: &[&str]| node.cli_of(binary, arguments)?.pop().context("the command printed nothing");
+
+    node.wait_until(|| {
+        let members = cli(&["cluster", "members"])?;
+        ensure!(members[2]["state"] == "down", "the killed node is not listed as down: {members}");
+        Ok(())
+    })?;
+    for command in [&["cluster", "status"][..], &["cluster", "upgrade", "status"], &["cluster", "upgrade", "finalize"]]
+    {
+        let output = cli(command)?;
+        ensure!(output["feature_level"] == level, "{command:?} reports another level than {level}: {output}");
+    }
+    cli(&["cluster", "remove", "n3"])?;
+
+    let error = cli(&["topic", "list"]).err().context("another command accepts the old cluster")?;
+    ensure!(error.to_string().contains("weft cluster upgrade finalize"), "the error lacks the remedy: {error:#}");
+    Ok(())
 }
 
 fn create(old: &Path) -> Result<Cluster> {
