@@ -17,7 +17,7 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The names of a cluster's nodes.
 pub(crate) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Keeps the data directory small. Every release has these keys.
-const SETTINGS: [&str; 3] = ["raft.shards=2", "storage.journal_slot_bytes=16MiB", "storage.ballast_bytes=1MiB"];
+const SETTINGS: [&str; 3] = ["raft.shards=2", "storage.journal_slot_bytes=1MiB", "storage.ballast_bytes=1MiB"];
 
 /// A `weft` binary with a temporary working directory, which holds the certificates of nodes.
 pub(crate) struct Sandbox {
