@@ -91,6 +91,12 @@ impl Cluster {
         self.wait_until_healthy()
     }
 
+    /// Starts the first `count` nodes, and waits until they are ready. For clusters that do not become healthy.
+    pub(crate) fn start_until_ready(&mut self, binary: &Path, count: usize) -> Result<()> {
+        (0..count).try_for_each(|index| self.start(index, binary))?;
+        self.running().try_for_each(|node| node.wait_until(|| node.require_ready()))
+    }
+
     /// Waits until every running node is ready, and reports its cluster as healthy.
     pub(crate) fn wait_until_healthy(&self) -> Result<()> {
         self.running().try_for_each(Node::wait_until_healthy)

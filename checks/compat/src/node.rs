@@ -30,10 +30,12 @@ impl Sandbox {
     pub(crate) fn new(binary: &Path, names: &[&str]) -> Result<Sandbox> {
         let sandbox = Sandbox::empty(binary)?;
         sandbox.run(sandbox.command().args(["ca", "init", "--dir", "ca"]))?;
-        for name in names {
-            sandbox.run(sandbox.command().args(["ca", "issue", name, "--dir", "ca", "--ip", "127.0.0.1"]))?;
-        }
+        names.iter().try_for_each(|name| sandbox.issue_certificate(name))?;
         Ok(sandbox)
+    }
+
+    pub(crate) fn issue_certificate(&self, name: &str) -> Result<()> {
+        self.run(self.command().args(["ca", "issue", name, "--dir", "ca", "--ip", "127.0.0.1"])).map(drop)
     }
 
     pub(crate) fn empty(binary: &Path) -> Result<Sandbox> {

@@ -28,6 +28,7 @@ const RECORDER_ID: u64 = 2;
 
 /// Captures the messages that a node sends to a peer. The node has run the scenario, so its first topic has the group `billing`.
 pub(crate) fn capture(node: &Node) -> Result<Facts> {
+    node.sandbox.issue_certificate("n2")?;
     block_on(async {
         let hello = Hello {
             node: RECORDER_ID,

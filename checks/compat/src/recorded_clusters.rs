@@ -125,7 +125,7 @@ impl Recording {
         scenario.run(&["first"], cluster.node(0))?;
         cluster.kill_all();
 
-        start_until_ready(&mut cluster, last, self.archives().len())?;
+        cluster.start_until_ready(last, self.archives().len())?;
         scenario.run(&["second"], cluster.node(0))?;
         cluster.require_level(self.release.feature_level())?;
         Ok(cluster)
@@ -138,7 +138,7 @@ impl Recording {
             History::Killed | History::Unfinalized { .. } => Cluster::open(released, &archives)?,
             History::DeadNode { .. } => {
                 let mut cluster = self.unpack(released)?;
-                start_until_ready(&mut cluster, released, archives.len())?;
+                cluster.start_until_ready(released, archives.len())?;
                 cluster
             }
             History::Standby => standby::promote(released, &archives[0])?,
@@ -190,10 +190,4 @@ fn write_killed(binary: &Path, scenario: &Scenario) -> Result<Cluster> {
 fn pack(mut cluster: Cluster, archives: &[PathBuf]) -> Result<()> {
     cluster.kill_all();
     archives.iter().enumerate().try_for_each(|(index, archive)| cluster.pack(index, archive))
-}
-
-/// Starts the first `count` nodes. A cluster with a dead node becomes ready, but not healthy.
-fn start_until_ready(cluster: &mut Cluster, binary: &Path, count: usize) -> Result<()> {
-    (0..count).try_for_each(|index| cluster.start(index, binary))?;
-    cluster.running().try_for_each(|node| node.wait_until(|| node.require_ready()))
 }

@@ -87,6 +87,11 @@ fn query(node: &Node) -> Result<Facts> {
     recorded_clusters::scenario(SCENARIO_RELEASE)?.run(&["queries"], node)
 }
 
+/// Returns the magic and the version of a `FORMAT` file. The rest changes with every start.
+fn read_format(file: &Path) -> Result<[u8; 12]> {
+    fs::read(file)?.first_chunk().copied().context("FORMAT is truncated")
+}
+
 /// Starts one node with `binary`, and lets `check_refusal` observe it. The other nodes must keep serving, and the node must then
 /// return with `running`, the binary that it had. Returns the values that a client saw meanwhile.
 fn refuse(
@@ -98,7 +103,7 @@ fn refuse(
     let level = cluster.node(0).feature_level()?;
     let format_file = cluster.node(UPGRADED).sandbox.path("data/FORMAT");
     cluster.stop(UPGRADED)?;
-    let format = fs::read(&format_file)?;
+    let format = read_format(&format_file)?;
 
     cluster.start(UPGRADED, binary)?;
     check_refusal(cluster.node(UPGRADED))?;
@@ -106,7 +111,7 @@ fn refuse(
     // Values that differ between two queries depend on the time.
     let expected = &query(cluster.node(0))? & &query(cluster.node(0))?;
     cluster.kill(UPGRADED);
-    ensure!(fs::read(&format_file)? == format, "the new node has changed the format of its data directory");
+    ensure!(read_format(&format_file)? == format, "the new node has changed the format of its data directory");
 
     cluster.start_all(running).context("return to the previous binary")?;
     cluster.require_level(level)?;

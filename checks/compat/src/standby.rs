@@ -18,6 +18,10 @@ pub(crate) fn record(binary: &Path, scenario: &Scenario, standby_archive: &Path,
     let mut standby = Cluster::bootstrap(binary, 1)?;
     for section in ["first", "second"] {
         scenario.run(&[section], source.node(0))?;
+        // The mirror of release 5 cannot follow a recreated topic.
+        if section == "second" && standby.node(0).feature_level()? == 5 {
+            standby.node(0).cli(&["topic", "delete", "recreated", "--yes"])?;
+        }
         copy(source.node(0), standby.node(0), section)?;
     }
 
@@ -29,7 +33,7 @@ pub(crate) fn record(binary: &Path, scenario: &Scenario, standby_archive: &Path,
 
 /// Opens a standby without its source, and promotes it.
 pub(crate) fn promote(binary: &Path, standby_archive: &Path) -> Result<Cluster> {
-    let standby = Cluster::open(binary, &[standby_archive])?;
+    let standby = open(binary, standby_archive)?;
     standby.node(0).cli(&["mirror", "promote"])?;
     Ok(standby)
 }
@@ -37,10 +41,18 @@ pub(crate) fn promote(binary: &Path, standby_archive: &Path) -> Result<Cluster> 
 /// Opens a standby and its source, continues the mirror with a new event, and switches. Returns the standby.
 pub(crate) fn switch(binary: &Path, standby_archive: &Path, source_archive: &Path) -> Result<Cluster> {
     let source = Cluster::open(binary, &[source_archive])?;
-    let standby = Cluster::open(binary, &[standby_archive])?;
+    let standby = open(binary, standby_archive)?;
     source.node(0).cli(&["publish", MARKER_TOPIC, "--data", "upgraded"])?;
     standby.node(0).cli(&["mirror", "switch", "--from", &source.node(0).client_address])?;
     require_markers(standby.node(0), &["first", "second", "upgraded"])?;
+    Ok(standby)
+}
+
+/// A standby is not healthy while its mirror is stopped.
+fn open(binary: &Path, archive: &Path) -> Result<Cluster> {
+    let mut standby = Cluster::new(binary, 1)?;
+    standby.unpack(0, archive)?;
+    standby.start_until_ready(binary, 1)?;
     Ok(standby)
 }
 
