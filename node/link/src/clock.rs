@@ -17,7 +17,7 @@ use super::{Inner, Links};
 pub(super) const CLOCK_SEND_INTERVAL: Duration = Duration::from_secs(2);
 /// Every connected peer sends a new reading within this time.
 const CONFIRM_AFTER: Duration = Duration::from_secs(5);
-/// The feature level from which a shard's entry can rewind log time.
+/// The feature level from which an entry can rewind log time.
 const REWIND_LEVEL: u32 = 7;
 /// The minimum interval between log messages about a wrong clock.
 const LOG_EVERY: Duration = Duration::from_secs(600);

@@ -21,7 +21,7 @@ use weft_cluster_registry::view::ClusterView;
 use tokio::time::{Instant, sleep, timeout};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{PlanBalance, PlannedShard, ReplaceReplica, SeatsTaken, ShardMoved};
+use weft_proto::internal::v1::{PlanBalance, PlannedShard, ReplaceReplica, RewindLogTime, SeatsTaken, ShardMoved};
 use weft_raft::RaftReplica;
 
 use super::Context;
@@ -36,9 +36,10 @@ const BUSY_ROUND_EVERY: Duration = Duration::from_millis(100);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader that must step down looks for a successor before it retries in the next round.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pseudo group IDs that mark a plan for the shard table, or for the registry's voters, as in flight in `busy`.
+/// Pseudo group IDs that mark a plan for the shard table, the registry's voters or its log time as in flight in `busy`.
 const TABLE: RaftGroup = RaftGroup(u64::MAX);
 const VOTERS: RaftGroup = RaftGroup(u64::MAX - 1);
+const LOG_TIME: RaftGroup = RaftGroup(u64::MAX - 2);
 
 /// The state kept between rounds.
 #[derive(Default)]
@@ -104,6 +105,7 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Reconcil
     }
     if context.registry.acting() {
         replan(context, state, &view, memory);
+        rewind_log_time(context, state, memory);
     } else {
         memory.absences = Absences::default();
         memory.planner = ShardPlanner::default();
@@ -385,6 +387,13 @@ fn replan(context: &Arc<Context>, state: &Arc<State>, view: &ClusterView, memory
         memory.planner.plan(now, PlannerInput { state, load: &load, absences: &memory.absences, gone: &gone })
     {
         propose_plan(context, memory, TABLE, "the shard table", plan);
+    }
+}
+
+/// On the registry's leader, sets log time back once a jump of the clocks is corrected.
+fn rewind_log_time(context: &Arc<Context>, state: &State, memory: &ReconcileState) {
+    if context.links.log_time(state.log_time(), || state.registry_voters().collect()) < state.log_time() {
+        propose_plan(context, memory, LOG_TIME, "log time", Command::RewindLogTime(RewindLogTime {}));
     }
 }
 

@@ -45,6 +45,7 @@ async fn write_during_jump(client: &Client) -> turmoil::Result {
 }
 
 async fn expect_correct_time_limits(client: &Client) -> turmoil::Result {
+    eventually("the cluster is healthy", async || client.cluster().status().await.ok().filter(|it| it.healthy)).await;
     let deliver_at_ms = turmoil::since_epoch().unwrap_or_default().as_millis() as i64 + DAY_MS;
     publish(client, "reminders", Event { deliver_at_ms, ..weft_sdk::event("", "in a day") }).await?;
     let locks = client.key_value("locks");
@@ -63,8 +64,6 @@ fn a_short_jump_of_all_clocks_has_no_effect() {
         let client = begin(&shared).await?;
         sleep(ms(3_000)).await;
         write_during_jump(&client).await?;
-        eventually("the cluster is healthy", async || client.cluster().status().await.ok().filter(|it| it.healthy))
-            .await;
         expect_correct_time_limits(&client).await
     }
     run_scenario(jumping(7711, &[0, 1, 2], ms(6_000)), client);
@@ -102,14 +101,14 @@ fn time_limits_follow_clocks_that_are_corrected_late() {
         schedule("earlier").await?;
         sleep(ms(40_000)).await;
         write_during_jump(&client).await?;
-        sleep(ms(15_000)).await;
+        schedule("meanwhile").await?;
         expect_correct_time_limits(&client).await?;
 
-        let ticks = async || read_all(&client, "earlier").await.len();
+        let ticks = async || [read_all(&client, "earlier").await.len(), read_all(&client, "meanwhile").await.len()];
         let before = ticks().await;
         sleep(ms(11_000)).await;
         let after = ticks().await;
-        assert!(after > before, "{before:?} {after:?}");
+        assert!(after[0] > before[0] && after[1] > before[1], "{before:?} {after:?}");
         Ok(())
     }
     for (seed, nodes) in [(7713, &[0, 1, 2][..]), (7714, &[1, 2][..])] {

@@ -5,7 +5,7 @@ use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{LogPosition, Millis};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{Done, RegistryCommand, RegistryEntry, RegistryOutcome};
+use weft_proto::internal::v1::{Done, RegistryEntry, RegistryOutcome};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::State;
@@ -59,7 +59,7 @@ impl State {
         if let Some(answered) = self.recent_outcomes.get(id) {
             return answered.clone();
         }
-        let outcome = outcome(self.run(entry.command.as_ref()));
+        let outcome = outcome(self.run(entry));
         self.recent_outcomes.record(id, self.log_time, &outcome);
         outcome
     }
@@ -101,7 +101,8 @@ impl State {
         Err(error(ErrorCode::FeatureLevel, message))
     }
 
-    fn run(&mut self, command: Option<&RegistryCommand>) -> CommandResult {
+    fn run(&mut self, entry: &RegistryEntry) -> CommandResult {
+        let command = entry.command.as_ref();
         let Some((level, command)) = command.and_then(|it| it.command.as_ref().map(|command| (it.level, command)))
         else {
             return Err(error(
@@ -128,6 +129,11 @@ impl State {
             Command::DrainNode(command) => self.drain_node(command),
             Command::RemoveNode(command) => self.remove_node(command),
             Command::EdgesLost(command) => self.edges_lost(command),
+            Command::RewindLogTime(_) => {
+                self.log_time = Millis(entry.log_time_ms);
+                self.rewind_schedules();
+                DONE
+            }
             Command::AnnounceAgent(agent) => self.announce_agent(agent),
             Command::ForgetAgents(command) => self.forget_agents(command),
             Command::AnnounceKafkaBroker(command) => self.announce_kafka_broker(command),

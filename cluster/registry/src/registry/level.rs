@@ -159,6 +159,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::ChangeMirror(request) => super::mirrors::feature_of(request).level(),
         Command::RestoreTokens(_) => Feature::ConsistentCuts.level(),
         Command::RestoreTopics(_) => Feature::BatchedRestores.level(),
+        Command::RewindLogTime(_) => 7,
         Command::RecordBackup(_) => Feature::BackupTimes.level(),
         Command::MarkTopic(mark) if mark.histories.is_some() => Feature::ConsistentCuts.level(),
         Command::MarkTopic(_) => Feature::TopicRules.level(),

@@ -103,6 +103,18 @@ impl State {
         }
     }
 
+    /// Starts the schedules that were created or resumed after the current log time.
+    pub(super) fn rewind_schedules(&mut self) {
+        let now = self.log_time.0;
+        let ahead: Vec<_> = self.schedules.values().filter(|record| record.since_ms > now).cloned().collect();
+        for record in ahead {
+            let mut record = ScheduleRecord { since_ms: now, ..ScheduleRecord::clone(&record) };
+            let schedule = record.schedule.get_or_insert_default();
+            schedule.created_ms = schedule.created_ms.min(now);
+            self.put_schedule(record);
+        }
+    }
+
     pub(super) fn drop_schedules_of(&mut self, topic: TopicId) {
         for record in self.schedules_of(topic).cloned().collect::<Vec<_>>() {
             self.drop_schedule(&record);
