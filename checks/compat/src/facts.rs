@@ -68,6 +68,14 @@ pub(crate) fn json_fields(command: &str, documents: &[Value]) -> Facts {
     facts
 }
 
+/// Adds the facts by which each field matches one that was recorded as null, because a null shows no type.
+pub(crate) fn matching_nulls(mut fields: Facts) -> Facts {
+    let names = fields.iter().filter_map(|fact| fact.split_once(" | is "));
+    let nulls: Facts = names.map(|(name, _)| format!("{name} | is null")).collect();
+    fields.extend(nulls);
+    fields
+}
+
 /// The stable values in a command's output, and the lengths of its lists.
 pub(crate) fn json_values(command: &str, documents: &[Value]) -> Facts {
     let mut facts = Facts::new();
@@ -121,5 +129,13 @@ mod tests {
         assert!(compare(json_fields, json!({"groups": [{"ms": 30, "epoch": 2}]})).is_ok());
         assert!(compare(json_fields, json!({"groups": [{"ms": "600", "epoch": 1}]})).is_err());
         assert!(compare(json_fields, json!({"groups": [{"ms": 600}]})).is_err());
+    }
+
+    #[test]
+    fn a_field_that_was_null_must_exist_with_any_type() {
+        let recorded = json_fields("version", &[json!({"commit": null})]);
+        let compare = |now: Value| require_all(&recorded, &matching_nulls(json_fields("version", &[now])));
+        assert!(compare(json!({"commit": "d2bc326c"})).is_ok());
+        assert!(compare(json!({})).is_err());
     }
 }

@@ -96,7 +96,7 @@ fn check_node(node: &Node, release: Release) -> Results {
     };
     let program = async { sdk_program::run(&node.client_address).await.map_err(|error| anyhow!("{error}")) };
     vec![
-        ("commands", compare("json", scenario_fields(node, release, print_error))),
+        ("commands", compare("json", scenario_fields(node, release, print_error).map(facts::matching_nulls))),
         ("routes", compare("routes", endpoints::routes(node))),
         ("metrics", compare("metrics", endpoints::metrics(node))),
         ("Kafka API versions", compare("kafka", kafka::api_versions(node))),
