@@ -25,11 +25,9 @@ def ask(path, body=None, headers=None):
         request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body, headers or {})
         try:
             with urllib.request.urlopen(request, timeout=10) as answer:
-                said = json.load(answer)
-            # An event that is stored, but not handled yet, is sent again: its id makes sure that it is stored once.
-            if said.get("ack") != "committed":
-                return said
+                return json.load(answer)
         except urllib.error.HTTPError as error:
+            # An event that is stored, but not handled yet, gets 504 and is sent again: its id makes sure that it is stored once.
             if error.code < 500:
                 sys.exit(f"{error}: {error.read().decode()}")
         except (OSError, http.client.HTTPException):

@@ -13,7 +13,8 @@ export async function upload(file, nodes, say) {
   async function ask(path, method, headers, body) {
     for (let tries = 0; tries < TRIES_MAX; tries++) {
       const answer = await fetch(nodes[node] + path, { method, headers, body }).catch(() => null);
-      if (answer && answer.status < 500) return answer;
+      // A complete upload gets 504 if the handler has not responded in time.
+      if (answer && (answer.status < 500 || answer.headers.get("upload-complete") === "?1")) return answer;
       node = (node + 1) % nodes.length;
       say(`node unavailable, resuming at ${nodes[node]}`);
       await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
@@ -33,5 +34,5 @@ export async function upload(file, nodes, say) {
   }
   const said = await answer.json();
   if (!answer.ok) throw new Error(said.detail);
-  return said.receipt.handled?.[0].result ?? "the upload is complete, but the service has not responded yet";
+  return said.receipt?.handled?.[0].result ?? "the upload is complete, but the service has not responded yet";
 }

@@ -21,7 +21,7 @@ use weft_sdk::{Ack, Client, Event, EventReceipt, Handled, HandledAs, Pending, Pr
 
 use super::owners::OwnerMonitor;
 
-/// Maximum number of outstanding receipts with `--json`. Reading the input pauses at this limit.
+/// Maximum number of outstanding receipts. Reading the input pauses at this limit.
 const RECEIPTS_WAITING_MAX: usize = 65_536;
 /// Interval between checks for a publish that is stuck retrying.
 const RETRY_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,10 +80,11 @@ pub async fn run(publish: Publish, target: &Target, output: &mut Output) -> Resu
     };
     let producer = producer.batch_bytes(publish.batch_bytes).timeout(timeout).open().await?;
     let json = output.json;
+    let handled_timeout = matches!(publish.ack, AckLevel::Handled).then_some(publish.handled_timeout);
     let topic = publish.topic.clone();
     let publishing = async {
         if let Some(event) = single {
-            return publish_one(&producer, event, matches!(publish.ack, AckLevel::Handled), output).await;
+            return publish_one(&producer, event, handled_timeout, output).await;
         }
         let (path, format) = match (publish.csv, publish.json_lines, publish.lines) {
             (Some(path), ..) => {
@@ -101,7 +102,7 @@ pub async fn run(publish: Publish, target: &Target, output: &mut Output) -> Resu
         };
         let source =
             Source { path, format, encoding: publish.encoding, defaults, from_row: publish.from_row, warns: !json };
-        publish_many(&producer, input::read(source), output).await
+        publish_many(&producer, input::read(source), handled_timeout, output).await
     };
     let mut owners = OwnerMonitor::new(&client, &topic, None, false);
     tokio::select! {
@@ -202,27 +203,42 @@ async fn publish_conditional(
         handled: batch.handled.clone(),
         batch: batch.into(),
     };
-    print_receipt(&event, receipt, ack == Ack::Handled, output)
+    report_receipt(&event, receipt, (ack == Ack::Handled).then_some(publish.handled_timeout), output)
 }
 
 async fn publish_one(
     producer: &Producer,
     event: Event,
-    awaits_handled: bool,
+    handled_timeout: Option<Duration>,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let receipt = producer.send(event.clone()).await?.await?;
     producer.close().await?;
-    print_receipt(&event, receipt, awaits_handled, output)
+    report_receipt(&event, receipt, handled_timeout, output)
 }
 
-/// Prints the receipt of a single event. `awaits_handled` is true with `--ack handled`.
-fn print_receipt(
+/// Prints the receipt of a single event, and fails if the groups have not handled it. `handled_timeout` is set with `--ack handled`.
+fn report_receipt(
     event: &Event,
     receipt: EventReceipt,
-    awaits_handled: bool,
+    handled_timeout: Option<Duration>,
     output: &mut Output,
 ) -> Result<(), Failure> {
+    let is_handled = receipt.batch.ack() == Ack::Handled;
+    print_receipt(event, receipt, output)?;
+    match handled_timeout {
+        Some(timeout) if !is_handled => Err(unhandled("the event", timeout)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the failure of `--ack handled` at its timeout.
+pub(super) fn unhandled(subject: &str, timeout: Duration) -> Failure {
+    Failure::timed_out(&format!("not all groups have handled {subject}"), timeout)
+        .and("everything is stored and will still be delivered; check the consumers, or raise --handled-timeout")
+}
+
+fn print_receipt(event: &Event, receipt: EventReceipt, output: &mut Output) -> Result<(), Failure> {
     let Event { key, deliver_at_ms, .. } = event;
     if let Some(ticket) = receipt.ticket {
         let outcome = match receipt.batch.duplicate {
@@ -242,11 +258,8 @@ fn print_receipt(
     if receipt.batch.duplicate {
         sentence += "; it was already stored, so no copy was added";
     }
-    match receipt.batch.ack() {
-        Ack::Handled if receipt.handled.is_empty() => sentence += "; the topic has no group to handle it",
-        Ack::Handled => {}
-        _ if awaits_handled => sentence += "; NOT handled by all groups yet",
-        _ => {}
+    if receipt.batch.ack() == Ack::Handled && receipt.handled.is_empty() {
+        sentence += "; the topic has no group to handle it";
     }
     let outcomes = receipt.handled.iter().filter(|_| receipt.batch.ack() == Ack::Handled).map(describe_outcome);
     let lines: Vec<String> = std::iter::once(sentence).chain(outcomes).collect();
@@ -301,17 +314,26 @@ fn receipt_json(row: u64, key: &[u8], result: &Result<EventReceipt, weft_sdk::Er
 /// Outstanding receipts, in input order.
 struct PendingReceipts {
     waiting: VecDeque<(u64, Bytes, Pending)>,
+    /// Whether each event needs its own receipt: with `--json` or `--ack handled`.
+    is_needed: bool,
+    /// The number of receipts below the level `handled`.
+    unhandled: u64,
 }
 
 impl PendingReceipts {
-    /// Prints the receipts that have arrived, in order. Waits for more while over `pending_max` are outstanding.
+    /// Counts the receipts that have arrived, and prints them with `--json`. Waits for more while over `pending_max` are outstanding.
     async fn print(&mut self, pending_max: usize, output: &mut Output) -> Result<(), Failure> {
         loop {
             let full = self.waiting.len() > pending_max;
             let Some((row, key, pending)) = self.waiting.front_mut() else { return Ok(()) };
             let result = if full { Some(pending.await) } else { pending.now_or_never() };
             let Some(result) = result else { return Ok(()) };
-            output.line(receipt_json(*row, key, &result))?;
+            if result.as_ref().is_ok_and(|receipt| receipt.batch.ack() != Ack::Handled) {
+                self.unhandled += 1;
+            }
+            if output.json {
+                output.line(receipt_json(*row, key, &result))?;
+            }
             self.waiting.pop_front();
         }
     }
@@ -325,10 +347,16 @@ struct InputSummary {
     error: Option<InputError>,
 }
 
-async fn publish_many(producer: &Producer, mut rows: input::Rows, output: &mut Output) -> Result<(), Failure> {
+async fn publish_many(
+    producer: &Producer,
+    mut rows: input::Rows,
+    handled_timeout: Option<Duration>,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let started = Instant::now();
     let progress = progress(output.json);
-    let mut receipts = PendingReceipts { waiting: VecDeque::new() };
+    let mut receipts =
+        PendingReceipts { waiting: VecDeque::new(), is_needed: output.json || handled_timeout.is_some(), unhandled: 0 };
     let sent = send_rows(producer, &mut rows, &mut receipts, &progress, output).await?;
     drop(rows);
     // After Ctrl-C, still wait for the events already sent to the producer. A second Ctrl-C exits immediately.
@@ -367,6 +395,11 @@ async fn publish_many(producer: &Producer, mut rows: input::Rows, output: &mut O
     );
     if sent.interrupted {
         return Err(Failure::failed(format!("interrupted: {summary}")));
+    }
+    if let Some(timeout) = handled_timeout
+        && receipts.unhandled > 0
+    {
+        return Err(unhandled(&format!("{} of {}", receipts.unhandled, plural(events, "event")), timeout));
     }
     if output.json { Ok(()) } else { output.line(summary) }
 }
@@ -415,7 +448,7 @@ async fn send_rows(
         };
         for Row { number, event } in chunk {
             let key = event.key.clone();
-            let sent = if output.json {
+            let sent = if receipts.is_needed {
                 let sent = producer.send(event).await;
                 sent.map(|pending| receipts.waiting.push_back((number, key, pending)))
             } else {

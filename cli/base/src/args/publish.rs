@@ -117,8 +117,8 @@ pub struct Publish {
     /// With --ack handled: consumer groups to wait for, separated by commas. Default: all groups of the topic.
     #[arg(long, value_name = "GROUP", value_delimiter = ',')]
     pub groups: Vec<String>,
-    /// With --ack handled: maximum time to wait for the groups, up to 1h. On timeout the event is reported as
-    /// committed.
+    /// With --ack handled: maximum time to wait for the groups, up to 1h. The command then fails, but the
+    /// event stays stored.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_time)]
     pub handled_timeout: Duration,
     /// Batch size in bytes at which a batch is sent immediately.

@@ -43,7 +43,11 @@ pub(super) async fn run(upload: Upload, target: &Target, output: &mut Output) ->
     };
     progress.finish_and_clear();
     let stored = stored?;
-    output.print_result_lines(&stored, &summary(&stored, matches!(upload.ack, AckLevel::Handled)))
+    output.print_result_lines(&stored, &summary(&stored))?;
+    if matches!(upload.ack, AckLevel::Handled) && text(&stored["receipt"], "ack") != "handled" {
+        return Err(crate::publish::unhandled("the file", upload.handled_timeout));
+    }
+    Ok(())
 }
 
 /// A local file, with its size and modification time at the start of the upload.
@@ -226,6 +230,10 @@ async fn exchange(
     let offset = header(&response, "upload-offset").parse().ok();
     match (response.status(), offset) {
         (StatusCode::OK | StatusCode::CREATED, _) if is_complete => Ok(UploadState::Stored(json(response).await?)),
+        // The groups have not handled the file in time, which its receipt shows.
+        (StatusCode::GATEWAY_TIMEOUT, _) if is_complete => {
+            Ok(UploadState::Stored(json(response).await?["file"].take()))
+        }
         (StatusCode::CREATED | StatusCode::NO_CONTENT, Some(offset)) => {
             let id = header(&response, "location").strip_prefix("/v1/uploads/").map(str::to_owned);
             Ok(UploadState::At(offset, id))
@@ -239,14 +247,10 @@ fn header<'a>(response: &'a Response<Body>, name: &str) -> &'a str {
     response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// Describes the result of an upload, with one line for each group. `waits` is set with `--ack handled`.
-fn summary(stored: &Value, waits: bool) -> Vec<String> {
+/// Describes the result of an upload, with one line for each group.
+fn summary(stored: &Value) -> Vec<String> {
     let bytes = size(stored["size"].as_u64().unwrap_or_default());
-    let mut sentence = format!("uploaded {} ({bytes}): id {}", text(stored, "name"), text(stored, "id"));
-    if waits && text(&stored["receipt"], "ack") != "handled" {
-        sentence += "; NOT handled by all groups yet";
-    }
-    let mut lines = vec![sentence];
+    let mut lines = vec![format!("uploaded {} ({bytes}): id {}", text(stored, "name"), text(stored, "id"))];
     for handled in stored["receipt"]["handled"].as_array().into_iter().flatten() {
         let group = text(handled, "group");
         let outcome = text(handled, "outcome");
@@ -269,10 +273,9 @@ mod tests {
             json!([{"group": "scan", "outcome": "acked", "result": "clean"}, {"group": "b", "outcome": "parked"}]);
         let mut stored =
             json!({"id": "3-0-19", "name": "a.pdf", "size": 10, "receipt": {"ack": "handled", "handled": handled}});
-        assert_eq!(summary(&stored, true), ["uploaded a.pdf (10 B): id 3-0-19", "scan: acked: clean", "b: parked"]);
+        assert_eq!(summary(&stored), ["uploaded a.pdf (10 B): id 3-0-19", "scan: acked: clean", "b: parked"]);
         stored["receipt"] = json!({"ack": "committed"});
-        assert_eq!(summary(&stored, true), ["uploaded a.pdf (10 B): id 3-0-19; NOT handled by all groups yet"]);
-        assert_eq!(summary(&stored, false), ["uploaded a.pdf (10 B): id 3-0-19"]);
+        assert_eq!(summary(&stored), ["uploaded a.pdf (10 B): id 3-0-19"]);
     }
 
     #[test]

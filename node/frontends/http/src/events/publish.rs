@@ -59,7 +59,7 @@ pub(super) async fn publish(
     let published = node.sessions.publish(context.caller, request, timeout).await?;
     let results: Vec<Result<Value, Problem>> = published.results.into_iter().map(|it| result(it.result)).collect();
     let new_offset = condition.and_then(|_| results.first()?.as_ref().ok()?["offset"].as_u64());
-    let mut response = build_response(results, is_batch)?;
+    let mut response = build_response(results, is_batch, ack)?;
     response.headers_mut().extend(new_offset.map(|offset| (ETAG, keys::entity_tag(offset))));
     Ok(response)
 }
@@ -94,10 +94,12 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a [u8], Pro
 
 /// Builds the response: the receipt or problem of a single event, or one result per event of a batch. A batch with any
 /// failure gets an error status, because many clients check nothing else.
-fn build_response(results: Vec<Result<Value, Problem>>, is_batch: bool) -> Result<Response, Problem> {
+fn build_response(results: Vec<Result<Value, Problem>>, is_batch: bool, ack: Ack) -> Result<Response, Problem> {
+    let is_timed_out = results.iter().flatten().any(|receipt| is_unhandled(receipt, ack));
     if !is_batch {
         let none = || Err(error(ErrorCode::Internal, "the publish has no outcome").into());
-        return results.into_iter().next().unwrap_or_else(none).map(|receipt| json_of(&receipt));
+        let receipt = results.into_iter().next().unwrap_or_else(none)?;
+        return Ok(if is_timed_out { unhandled_response("receipt", receipt) } else { json_of(&receipt) });
     }
     let failed = results.iter().find_map(|result| result.as_ref().err()).cloned();
     let each = |result: &Result<Value, Problem>| match result {
@@ -106,9 +108,25 @@ fn build_response(results: Vec<Result<Value, Problem>>, is_batch: bool) -> Resul
     };
     let results: Vec<Value> = results.iter().map(each).collect();
     Ok(match failed {
+        None if is_timed_out => unhandled_response("results", results.into()),
         None => json_of(&json!({ "results": results })),
         Some(problem) => problem.with_results(results).into_response(),
     })
+}
+
+/// Returns whether a request for `ack` has stopped waiting before the groups handled the event of this JSON receipt.
+pub(crate) fn is_unhandled(receipt: &Value, ack: Ack) -> bool {
+    ack == Ack::Handled && receipt["ack"] != "handled"
+}
+
+/// Builds the problem of a request that has stopped waiting for groups. Its member `name` describes what was stored.
+pub(crate) fn unhandled_response(name: &str, stored: Value) -> Response {
+    let message = "the event is stored and will still be delivered, but not all groups have handled it in time: \
+                   check their consumers, or raise timeout";
+    let problem = Problem::from(error(ErrorCode::Deadline, message));
+    let mut body = problem.json();
+    body[name] = stored;
+    problem.into_response().map(|_| Body::from(body.to_string()))
 }
 
 /// Parses the `ack` query parameter.
@@ -175,4 +193,31 @@ pub(crate) fn receipt(receipt: &Receipt) -> Value {
     };
     add("handled", (!receipt.handled.is_empty()).then(|| receipt.handled.iter().map(handled).collect()));
     object
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+
+    use super::*;
+
+    async fn respond(acks: &[&str], is_batch: bool, ack: Ack) -> (u16, Value) {
+        let results = acks.iter().map(|ack| Ok(json!({ "ack": ack }))).collect();
+        let (head, body) = build_response(results, is_batch, ack).expect("a response").into_parts();
+        let body = body.collect().await.expect("a body").to_bytes();
+        (head.status.as_u16(), serde_json::from_slice(&body).expect("JSON"))
+    }
+
+    #[tokio::test]
+    async fn unhandled_event_fails_with_its_receipt() {
+        let (status, problem) = respond(&["committed"], false, Ack::Handled).await;
+        assert_eq!((status, &problem["code"]), (504, &json!("DEADLINE")));
+        assert_eq!(problem["receipt"]["ack"], "committed");
+
+        let (status, problem) = respond(&["handled", "committed"], true, Ack::Handled).await;
+        assert_eq!((status, &problem["results"][0]["receipt"]["ack"]), (504, &json!("handled")));
+
+        assert_eq!(respond(&["handled"], false, Ack::Handled).await.0, 200);
+        assert_eq!(respond(&["committed"], true, Ack::Unspecified).await.0, 200);
+    }
 }

@@ -28,6 +28,7 @@ use weft_proto::v1::ErrorCode;
 use super::upload::{file_metadata, json_of, stored};
 use super::{FilesState, disposition};
 use crate::body::read_error;
+use crate::events::publish::{is_unhandled, unhandled_response};
 use crate::request::{RequestContext, invalid};
 
 /// The maximum number of bytes to scan for the next part of a form, or for the end of a part's headers.
@@ -80,6 +81,9 @@ pub(super) async fn receive(
     let finished = join_all(finishing).await;
     let files = finished.into_iter().map(|done| done.map(|(file, receipt)| stored(&file, Some(&receipt))));
     let files = files.collect::<Result<Vec<Value>, _>>()?;
+    if files.iter().any(|file| is_unhandled(&file["receipt"], handling.ack)) {
+        return Ok(unhandled_response("files", files.into()));
+    }
     Ok(json_of(StatusCode::CREATED, Body::from(json!({ "files": files }).to_string())))
 }
 

@@ -356,6 +356,17 @@ async fn uploader_receives_handler_result() {
 }
 
 #[tokio::test]
+async fn unhandled_upload_fails_with_its_file() {
+    let frontend = TestFrontend::start().await;
+    frontend.json("POST /v1/topics/t/groups/scan/next?wait=1ms", &[], "").await;
+    let post = format!("POST {FILES}?name=a.txt&ack=handled&groups=scan&timeout=1ms");
+    let (status, headers, problem) = frontend.json(&post, &[], "data").await;
+    assert_eq!((status.as_u16(), &problem["file"]["receipt"]["ack"]), (504, &json!("committed")), "{problem}");
+    assert_eq!(frontend.send(&format!("GET {}", header(&headers, "location")), &[], "").await.2, "data");
+    frontend.node.stop().await;
+}
+
+#[tokio::test]
 async fn rejects_data_if_awaited_group_is_unknown() {
     let frontend = TestFrontend::start().await;
     let (_, begun, shown) = frontend.json(&format!("POST {FILES}"), &[("upload-length", "4")], "").await;

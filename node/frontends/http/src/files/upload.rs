@@ -10,13 +10,13 @@ use http_body::Body as _;
 use serde_json::{Value, json};
 use weft_api::Problem;
 use weft_files::{FileMetadata, FileUpload, HandledWait, ResumedUpload, StoredFile, UploadStatus, sanitize_file_name};
-use weft_proto::v1::Receipt;
+use weft_proto::v1::{Ack, Receipt};
 
 use super::resumable::{UPLOAD_DEFER_LENGTH, UPLOAD_METADATA, UploadHeaders, write_progress};
 use super::tus::TUS_RESUMABLE;
 use super::{FilesState, disposition, form, id};
 use crate::body::read_error;
-use crate::events::publish::{TIMEOUT_MAX, ack, receipt};
+use crate::events::publish::{TIMEOUT_MAX, ack, is_unhandled, receipt, unhandled_response};
 use crate::request::{RequestContext, invalid};
 
 /// The default media type of a file.
@@ -76,7 +76,9 @@ pub(super) async fn resume(
         ResumedUpload::File(..) if body.size_hint().lower() > 0 => {
             Err(invalid(format!("the upload is already complete with {offset} bytes, and accepts no more data")))
         }
-        ResumedUpload::File(file, receipt) => Ok(finished(completion_status(&headers), &file, receipt.as_ref())),
+        ResumedUpload::File(file, receipt) => {
+            Ok(finished(completion_status(&headers), &file, receipt.as_ref(), handling.ack))
+        }
         ResumedUpload::OffsetMismatch(bytes) => Ok(wrong_offset(offset, bytes, false)),
         ResumedUpload::Upload(mut upload) => {
             if let Some(length) = headers.length {
@@ -137,9 +139,10 @@ async fn receive(
     let received = upload.receive(body.into_data_stream().map_err(|error| read_error(&error))).await;
     let is_end = headers.complete.unwrap_or_else(|| upload.length() == Some(upload.bytes()));
     if received.is_ok() && is_end {
+        let ack = handling.ack;
         let (file, receipt) = frontend.files.finish(upload, handling).await?;
         let status = if status == StatusCode::CREATED { status } else { completion_status(headers) };
-        return Ok(finished(status, &file, Some(&receipt)));
+        return Ok(finished(status, &file, Some(&receipt), ack));
     }
     // Keep the received bytes even after an error, so that the client can resume after them.
     upload.flush().await?;
@@ -170,10 +173,12 @@ fn wrong_offset(offset: u64, bytes: u64, is_complete: bool) -> Response {
 }
 
 /// Returns the response for a complete file.
-fn finished(status: StatusCode, file: &StoredFile, receipt: Option<&Receipt>) -> Response {
+fn finished(status: StatusCode, file: &StoredFile, receipt: Option<&Receipt>, ack: Ack) -> Response {
+    let description = stored(file, receipt);
     let mut response = match status {
+        _ if receipt.is_some() && is_unhandled(&description["receipt"], ack) => unhandled_response("file", description),
         StatusCode::NO_CONTENT => status.into_response(),
-        _ => json_of(status, Body::from(stored(file, receipt).to_string())),
+        _ => json_of(status, Body::from(description.to_string())),
     };
     let headers = response.headers_mut();
     headers.insert(LOCATION, location("files", file.id()));
