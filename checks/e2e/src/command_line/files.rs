@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
-use weft_e2e::cluster::weft;
+use weft_e2e::cluster::{command, weft};
 
 use super::REFUSED_MAX;
 
@@ -42,7 +42,28 @@ pub(super) fn files(node: &str) -> Result<()> {
     weft(&["--server", &second.and(node), "file", "download", id, "--out", &copy])?;
     ensure!(second.is_cut(), "the download's connection did not break");
     ensure!(std::fs::read(&copy)? == bytes, "another file came back");
+    unhandled(node, &path("line.txt")?)?;
     refusals(node, &path("nothing")?)
+}
+
+/// However a file is sent, `--ack handled` fails at its timeout, and reports what is stored.
+fn unhandled(node: &str, file: &str) -> Result<()> {
+    std::fs::write(file, "one\n")?;
+    weft(&["--server", node, "topic", "create", "unhandled", "--partitions", "1"])?;
+    weft(&["--server", node, "group", "create", "unhandled", "idle"])?;
+    let cases: [(&[&str], &str); 3] = [
+        (&["publish", "unhandled", "--file"], "partition 0 offset 0"),
+        (&["publish", "unhandled", "--lines"], "1 of 1 event"),
+        (&["file", "upload", "unhandled"], "uploaded line.txt"),
+    ];
+    for (words, expected) in cases {
+        let flags = ["--ack", "handled", "--handled-timeout", "1ms"];
+        let output = command()?.args(["--server", node]).args(words).arg(file).args(flags).output()?;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+        let is_reported = printed.contains(expected) && printed.contains("not all groups have handled");
+        ensure!(!output.status.success() && is_reported, "{words:?} ends with {}: {printed}", output.status);
+    }
+    Ok(())
 }
 
 /// Invalid commands fail promptly, with the reason.
