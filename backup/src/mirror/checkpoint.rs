@@ -24,6 +24,8 @@ const RELEASE_5_FORMAT: u32 = 1;
 pub struct Checkpoint {
     /// The time of the cut on the standby's clock. The registry stores it.
     pub(super) cut_ms: i64,
+    /// Set in the checkpoint of a reversal, whose state is that of the switch. It replaces the later time in the registry.
+    pub(super) sealed_ms: Option<i64>,
     /// By their IDs in the standby.
     pub(super) topics: BTreeMap<u32, TopicCheckpoint>,
     /// Absent unless the source is Weft.
@@ -96,6 +98,8 @@ struct CheckpointIndex {
     deleted: BTreeSet<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     producers: Vec<Extent>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sealed_ms: Option<i64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -150,7 +154,8 @@ impl Checkpoint {
         let producers = self.producers.clone();
         let format =
             if self.cluster.as_ref().is_some_and(Cluster::has_trial_roles) { FORMAT } else { RELEASE_5_FORMAT };
-        let index = CheckpointIndex { format, topics, cluster, removed, missing, deleted, producers };
+        let sealed_ms = self.sealed_ms;
+        let index = CheckpointIndex { format, topics, cluster, removed, missing, deleted, producers, sealed_ms };
         let index = put(standby, &index, &mut used).await?;
         standby.log.lock().await.flush(standby).await?;
         Ok((MirrorCheckpoint { first_offset: index.first, end_offset: index.end }, used))
@@ -172,7 +177,8 @@ impl Checkpoint {
             )));
         }
         let checkpoint = Checkpoint {
-            cut_ms,
+            cut_ms: index.sealed_ms.unwrap_or(cut_ms),
+            sealed_ms: index.sealed_ms,
             topics: try_all(index.topics.iter().map(|parts| load_topic(standby, parts))).await?.into_iter().collect(),
             cluster: get(standby, index.cluster).await?,
             removed: get(standby, index.removed).await?,
@@ -227,6 +233,7 @@ mod tests {
         round_trip::<CheckpointIndex>(&json!({"format": 1, "topics": topics, "cluster": extent, "removed": extent}));
         round_trip::<CheckpointIndex>(&json!({
             "format": 1, "topics": topics, "cluster": extent, "removed": extent, "deleted": [3], "producers": [extent],
+            "sealed_ms": 4,
             "missing": [{"name": "default/a", "id": 7, "cut_ms": 5}, {"name": "default/b", "id": null, "cut_ms": null}],
         }));
         round_trip::<RemovedRules>(&json!({"roles": ["reader"], "grants": [{"role": "reader", "to": "ann"}]}));

@@ -102,7 +102,7 @@ pub(super) async fn complete(
     }
 
     let mut attempts = 0;
-    let (restored, missing_topics) = loop {
+    let (restored, checkpoint) = loop {
         attempts += 1;
         let standby = Standby::new(mirror.clone(), status.clone(), MirrorOptions::default());
         let cause = match Box::pin(restore(&standby, &status, options.paused)).await {
@@ -118,15 +118,17 @@ pub(super) async fn complete(
     };
     report.fence = mirror.change(Change::Finish(true)).await?.mirror.unwrap_or_default().fence();
     let warnings = [restored.warnings, restored.refused].concat();
+    report.cut_ms = checkpoint.sealed_ms.or(report.cut_ms);
+    let missing_topics = checkpoint.missing.into_iter().map(|topic| topic.name).collect();
     Ok(PromoteReport { warnings, missing_topics, paused: restored.paused, ..report })
 }
 
-/// Also returns the topics that a partial cut lacks.
+/// Also returns the checkpoint, with the topics that it has restored.
 async fn restore(
     standby: &Standby,
     status: &MirrorStatus,
     is_paused: bool,
-) -> Result<(RestoreReport, Vec<String>), Error> {
+) -> Result<(RestoreReport, Checkpoint), Error> {
     let client = standby.client();
     let promotion = status.promotion();
     let (mut checkpoint, _) = Checkpoint::load(standby, status.checkpoint, status.cut_ms).await?;
@@ -156,7 +158,7 @@ async fn restore(
         report.refused.extend(cluster(client, saved).await?);
     }
     report.paused = pause::in_cluster(client, &paused).await?;
-    Ok((report, checkpoint.missing.into_iter().map(|topic| topic.name).collect()))
+    Ok((report, checkpoint))
 }
 
 /// Returns the mirror's topics, with their names at the cut. Removes the others from the checkpoint, and describes all differences.

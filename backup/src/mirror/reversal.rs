@@ -1,14 +1,17 @@
 //! Makes the source of a planned switch the standby of the cluster that it has switched to, without copying its events again.
 //!
 //! The reversal drops the old source's groups and timers. They are first saved as the mirror's checkpoint, so that the cluster can be
-//! promoted even if the first round never completes.
+//! promoted even if the first round never completes. That checkpoint has the time of the switch, so the lag covers the whole backlog.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_proto::v1::change_mirror_request::Change;
-use weft_proto::v1::{self, AttachMirror, ClusterRedirect, MirrorFence, MirrorPhase, ReverseMirror, WriteMode};
+use weft_proto::v1::{
+    self, AttachMirror, ClusterRedirect, MirrorFence, MirrorPhase, MirrorPromotion, MirrorStatus, ReverseMirror,
+    WriteMode,
+};
 use weft_sdk::{Client, ErrorCode};
 
 use super::described_cut::{DescribedCut, TopicAtCut, copy_delayed};
@@ -70,13 +73,15 @@ pub(super) async fn reverse_if_due(
     }
     let source_topics = verify(&mirror.client, &topics, source, options).await?;
 
+    let sealed_ms = time_of_switch(&source.client, status.cluster_id, &topics).await?;
     let standby = attach(mirror, identity.clone(), options).await?;
     let ids = Vec::from_iter(topics.iter().map(|topic| topic.snapshot.topic.id));
     let partitions =
         Vec::from_iter(topics.iter().flat_map(|topic| &topic.partitions).map(|it| (it.topic, it.partition)));
-    let checkpoint = Box::pin(save(&standby, DescribedCut { topics, ..own }, options)).await?;
+    let checkpoint = Box::pin(save(&standby, DescribedCut { topics, ..own }, sealed_ms, options)).await?;
     let count = ids.len();
     mirror.change(Change::Reverse(ReverseMirror { topics: ids, source_topics, checkpoint: Some(checkpoint) })).await?;
+    standby.date_checkpoint(Some(checkpoint), sealed_ms).await?;
     (options.on_notice)(&format!(
         "this cluster is now the standby of {identity}, and has kept the events of {count} topics"
     ));
@@ -87,6 +92,24 @@ pub(super) async fn reverse_if_due(
 
 async fn describe(client: &Client) -> Result<DescribedCut, Error> {
     Box::pin(DescribedCut::new(client, ConsistentCut::take(client).await?, None)).await
+}
+
+/// Returns a time up to which the sealed cluster has all events: that of the switch's last cut, which `source` has recorded.
+///
+/// If that record was deleted, the creation of the newest topic is the last time at which the cluster is known to have been in use.
+async fn time_of_switch(source: &Client, cluster_id: u64, topics: &[TopicAtCut]) -> Result<i64, Error> {
+    let is_switch = |mirror: &&MirrorStatus| {
+        mirror.source == identity_of(cluster_id) && mirror.promotion() == MirrorPromotion::Planned
+    };
+    if let Some(cut_ms) = source.cluster().status().await?.mirrors.iter().filter(is_switch).map(|it| it.cut_ms).max() {
+        return Ok(cut_ms);
+    }
+
+    let mut newest_ms = 0;
+    for topic in topics {
+        newest_ms = newest_ms.max(message::<v1::Topic>(&topic.snapshot.topic.settings)?.created_ms);
+    }
+    Ok(newest_ms)
 }
 
 /// Checks that each topic is the beginning of one at the source, and returns their IDs there.
@@ -173,8 +196,14 @@ async fn attach(mirror: &MirrorHandle, source: String, options: &MirrorOptions) 
 }
 
 /// Stores a cut of the standby itself as a checkpoint.
-async fn save(standby: &Standby, own: DescribedCut, options: &MirrorOptions) -> Result<v1::MirrorCheckpoint, Error> {
+async fn save(
+    standby: &Standby,
+    own: DescribedCut,
+    sealed_ms: i64,
+    options: &MirrorOptions,
+) -> Result<v1::MirrorCheckpoint, Error> {
     let mut copied = CopiedCut::default();
+    copied.checkpoint.sealed_ms = Some(sealed_ms);
     copied.checkpoint.cluster = Some(own.definitions.cluster);
     let mut copies = Vec::new();
     for topic in own.topics {

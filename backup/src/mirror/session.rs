@@ -44,6 +44,10 @@ impl MirrorSession {
         let round = status.round.unwrap_or_default();
         let (complete, complete_parts) = Checkpoint::load(&standby, status.checkpoint, status.cut_ms).await?;
         let (partial, _) = Checkpoint::load(&standby, round.partial_checkpoint, round.cut_ms).await?;
+        // The process that reversed the mirror may have ended before this step.
+        if let Some(sealed_ms) = complete.sealed_ms {
+            standby.date_checkpoint(status.checkpoint, sealed_ms).await?;
+        }
 
         let mut session = MirrorSession {
             standby,

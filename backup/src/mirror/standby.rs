@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use weft_common::call_topics::{CHECKPOINTS_PREFIX, SET_ASIDE_PREFIX};
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
-    self, MirrorGap, MirrorPartitionRequest, MirrorStatus, MirrorTopicState, MirroredName, MirroredTopic,
+    self, MirrorGap, MirrorPartitionRequest, MirrorReport, MirrorStatus, MirrorTopicState, MirroredName, MirroredTopic,
     RestoreProgress,
 };
 use weft_sdk::{Client, ErrorCode};
@@ -153,6 +153,19 @@ impl Standby {
         let mut known = self.known();
         known.status = status;
         known.status_read_at = Instant::now();
+    }
+
+    /// Corrects the time from which the lag of the mirror's checkpoint counts.
+    pub(super) async fn date_checkpoint(
+        &self,
+        position: Option<v1::MirrorCheckpoint>,
+        cut_ms: i64,
+    ) -> Result<(), Error> {
+        let age_ms = u64::try_from(self.now_ms() - cut_ms).unwrap_or(0);
+        let round = self.status().round;
+        let report = MirrorReport { checkpoint: position, epoch: self.epoch, age_ms, round, ..MirrorReport::default() };
+        self.set_status(self.mirror.change(Change::Report(report)).await?.mirror.unwrap_or_default());
+        Ok(())
     }
 
     /// Returns the mirror's topics. Any that an operator has deleted are created again.

@@ -16,7 +16,7 @@ use weft_sim::workload::queries::eventually;
 
 use super::faults::strike;
 use super::followers::{commit_with_each_protocol, create_late_topic, repeat_commits};
-use super::{Site, Sites, now_ms, options, run};
+use super::{NAME, Site, Sites, now_ms, options, run};
 use crate::scenarios::{ms, seeds};
 
 async fn set_kafka_offset(site: &Site, offset: i64) -> Result<(), weft_sdk::Error> {
@@ -187,6 +187,33 @@ fn a_reversed_standby_can_be_promoted_before_its_first_round_and_confirms_no_old
         assert_eq!(sites.standby.client.cluster().status().await?.redirect, None);
         Ok(())
     });
+}
+
+#[test]
+fn the_cut_of_a_reversed_standby_precedes_the_events_that_it_lacks() {
+    for keeps_record in [true, false] {
+        run(2147, 1, move |sites| async move {
+            sites.source.client.topics().create("orders", 1).await?;
+            sleep(ms(1_000)).await;
+            sites.source.publish("orders", "first").await?;
+            let copied_ms = now_ms();
+            sites.switch().await?;
+            if !keeps_record {
+                mirror::delete(&sites.standby.client, NAME, false).await?;
+            }
+            sites.standby.publish("orders", "lost").await?;
+            let lost_ms = now_ms();
+            sleep(ms(10_000)).await;
+
+            let sites = sites.reversed();
+            sites.copy_without_checkpoint().await;
+            assert!(sites.status().await.expect("a mirror").lag_ms >= 10_000);
+            let cut_ms = sites.promote(false).await?.cut_ms.expect("a cut");
+            assert_eq!(sites.standby.values("orders").await, ["first"]);
+            assert!(cut_ms < lost_ms && (cut_ms > copied_ms) == keeps_record, "{copied_ms} {cut_ms} {lost_ms}");
+            Ok(())
+        });
+    }
 }
 
 #[test]
