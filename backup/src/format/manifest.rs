@@ -131,6 +131,9 @@ pub(crate) struct Partition {
     /// The numbers of the delayed events that a restore omits, because it has added their deliveries from a later backup.
     #[serde(skip)]
     pub(crate) delivered: BTreeSet<u64>,
+    /// The delayed events that a restore adds from a later backup.
+    #[serde(skip)]
+    pub(crate) later_delayed: Vec<SelectedEvents>,
     /// The offsets of acked events that await redelivery, by the ID of their group.
     #[serde(default)]
     pub(crate) redeliveries: BTreeMap<u32, Vec<u64>>,
@@ -140,6 +143,16 @@ pub(crate) struct Partition {
     /// Like `lost`, for the tickets of delayed events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) lost_tickets: BTreeMap<u64, u64>,
+}
+
+/// Some events of an object.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SelectedEvents {
+    /// The directory of the topic's events, or of its delayed events.
+    pub(crate) directory: String,
+    pub(crate) object: Object,
+    /// Their offsets, or their numbers if they are delayed.
+    pub(crate) numbers: BTreeSet<u64>,
 }
 
 /// The offsets that Kafka groups have committed for one topic, by group ID.
@@ -167,6 +180,10 @@ pub(crate) struct Ticks {
 }
 
 impl Partition {
+    pub(crate) fn has_delayed(&self) -> bool {
+        !self.delayed.is_empty() || !self.later_delayed.is_empty()
+    }
+
     /// Returns the end offset after a restore that keeps the offsets.
     pub(crate) fn restored_end(&self) -> u64 {
         self.log_end.unwrap_or_else(|| self.objects.last().map_or(self.end, |last| last.end))

@@ -16,7 +16,7 @@ use weft_sdk::{ErrorCode, TopicDescription};
 use super::CopyStats;
 use super::chunks::{Chunker, read_object, read_retained};
 use super::plan::TopicRestore;
-use super::until::delayed::without_delivered;
+use super::until::delayed::select;
 use crate::callbacks::Progress;
 use crate::concurrent::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
@@ -164,9 +164,15 @@ impl PartitionRestore<'_> {
         let send = |delayed| self.send(RestoreChunk { delayed, ..RestoreChunk::default() });
         let mut chunker = Chunker::default();
         let mut count = 0;
-        for object in &self.saved.delayed {
-            let batches = read_object(self.location, &directory, self.index, object).await?;
-            let waiting = without_delivered(batches, &self.saved.delivered, &mut count);
+        let own = self.saved.delayed.iter().map(|object| (&directory, object, None));
+        let later = self.saved.later_delayed.iter().map(|it| (&it.directory, &it.object, Some(&it.numbers)));
+        for (directory, object, numbers) in own.chain(later) {
+            let batches = read_object(self.location, directory, self.index, object).await?;
+            let is_waiting = |number| match numbers {
+                Some(numbers) => numbers.contains(&number),
+                None => !self.saved.delivered.contains(&number),
+            };
+            let waiting = select(batches, is_waiting, &mut count);
             for batch in
                 waiting.map_err(|error| Error::Damaged(format!("{directory}, partition {}: {error}", self.index)))?
             {

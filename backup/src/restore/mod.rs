@@ -160,7 +160,7 @@ pub async fn restore(
     for target in &plan.targets {
         match target.method {
             Method::Exact => exact::copy_delayed(target, location, &progress).await?,
-            Method::Republish if target.source.delayed_objects().next().is_some() => {
+            Method::Republish if target.source.partitions.iter().any(Partition::has_delayed) => {
                 restored.warnings.push(format!("the delayed events of topic {} were not restored", target.full_name()));
             }
             Method::Republish => {}

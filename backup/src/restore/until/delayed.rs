@@ -1,17 +1,22 @@
-//! Omits the delayed events whose deliveries are among the events from a later backup, so that none is stored twice.
+//! Finds the delayed events that were waiting at the requested time: those of the earlier backup that were not delivered by then, and
+//! those that were published in between.
 //!
 //! A due time before the requested time is no proof of a delivery, because the shard may have been unavailable. A delivered event
 //! keeps its record's bytes, so those identify it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prost::Message;
 use weft_batch::{Batch, BatchError};
+use weft_proto::v1::Event;
 
 use super::partition::SavedPartition;
 use crate::error::Error;
-use crate::format::manifest::Partition;
+use crate::format::manifest::{Partition, SelectedEvents};
 use crate::format::object::{Object, sha256};
+use crate::restore::chunks::read_object;
 use crate::source::export::numbered;
+use crate::store::paths;
 
 /// The due time and the number of delayed events, by the hash of their record.
 type DueEvents = BTreeMap<String, BTreeSet<(i64, u64)>>;
@@ -39,6 +44,47 @@ impl SavedPartition<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Adds the delayed events of `later` whose time is at most `until_ms`, including those that it has as delivered after that time.
+    /// Returns how many others it has. A backup does not record when a delayed event was accepted.
+    pub(super) async fn add_delayed(
+        self,
+        partition: &mut Partition,
+        later: &Partition,
+        until_ms: i64,
+    ) -> Result<u64, Error> {
+        let mut known = self.due_events(partition, i64::MAX).await?;
+        let restored_end = partition.restored_end();
+        let delayed_directory = paths::delayed(self.directory);
+        let delivered = later.objects.iter().filter(|object| object.end > restored_end);
+        let delivered = delivered.map(|object| (self.directory, object, restored_end));
+        let waiting = later.delayed.iter().map(|object| (delayed_directory.as_str(), object, 0));
+
+        let mut omitted = 0;
+        for (directory, object, from) in delivered.chain(waiting) {
+            let mut numbers = BTreeSet::new();
+            let mut batches = read_object(self.location, directory, self.index, object).await?;
+            batches.retain(|batch| batch.header().base_offset >= from && batch.header().producer.is_none());
+            for batch in batches {
+                for (index, record) in batch.records().map_err(|error| self.corrupt(&error))? {
+                    let event = Event::decode(record.clone()).unwrap_or_default();
+                    if event.deliver_at_ms == 0 || take_earliest(&mut known, &sha256(&record), i64::MAX).is_some() {
+                        continue;
+                    }
+                    if event.time_ms <= until_ms {
+                        numbers.insert(batch.header().base_offset + u64::from(index));
+                    } else {
+                        omitted += 1;
+                    }
+                }
+            }
+            if !numbers.is_empty() {
+                let directory = directory.to_owned();
+                partition.later_delayed.push(SelectedEvents { directory, object: object.clone(), numbers });
+            }
+        }
+        Ok(omitted)
     }
 
     async fn due_events(self, partition: &Partition, until_ms: i64) -> Result<DueEvents, Error> {
@@ -74,25 +120,22 @@ fn take_earliest(due: &mut DueEvents, hash: &str, stored_ms: i64) -> Option<u64>
     Some(number)
 }
 
-/// Removes the `delivered` events from batches of delayed events, and numbers the others from `count`, which it advances.
-pub(crate) fn without_delivered(
+/// Keeps the events whose numbers are selected, and numbers them from `count`, which it advances.
+pub(crate) fn select(
     batches: Vec<Batch>,
-    delivered: &BTreeSet<u64>,
+    is_selected: impl Fn(u64) -> bool,
     count: &mut u64,
 ) -> Result<Vec<Batch>, BatchError> {
-    if delivered.is_empty() {
-        return Ok(batches);
-    }
-    let mut waiting = Vec::new();
+    let mut selected = Vec::new();
     for batch in batches {
-        let is_waiting = |index: &u32| !delivered.contains(&(batch.header().base_offset + u64::from(*index)));
-        let events: Vec<_> = (0..batch.count()).filter(is_waiting).map(|index| index..index + 1).collect();
+        let indexes = (0..batch.count()).filter(|index| is_selected(batch.header().base_offset + u64::from(*index)));
+        let events: Vec<_> = indexes.map(|index| index..index + 1).collect();
         let is_whole = events.len() == batch.count() as usize;
         for packed in if is_whole { vec![batch.bytes().clone()] } else { batch.parts(&events)? } {
             let part = numbered(packed, *count)?;
             *count = part.header().end_offset();
-            waiting.push(part);
+            selected.push(part);
         }
     }
-    Ok(waiting)
+    Ok(selected)
 }

@@ -136,23 +136,32 @@ impl LaterBackups {
     ) -> Result<Vec<String>, Error> {
         let mut warnings = Vec::new();
         for topic in topics {
-            if let Some(shortfall) = self.extend(location, topic).await? {
-                warnings.push(format!("topic {} {shortfall}", topic.full_name()));
-            }
+            let mut shortfalls = self.extend(location, topic).await?;
+            shortfalls.extend(self.later_definitions(topic));
+            warnings.extend(shortfalls.iter().map(|shortfall| format!("topic {} {shortfall}", topic.full_name())));
         }
         Ok(warnings)
     }
 
-    /// Adds the later events to a topic. If it may lack some, returns the reason.
-    async fn extend(&self, location: &BackupLocation, topic: &mut Topic) -> Result<Option<String>, Error> {
+    /// Describes the definitions that the last backup of a topic has in addition. Backups do not record when those were created.
+    fn later_definitions(&self, topic: &Topic) -> Option<String> {
+        let (backup, later) = self.backups.iter().rev().find_map(|it| Some((&it.id, it.topics.get(&topic.id)?)))?;
+        let added = Vec::from_iter(definitions(later).difference(&definitions(topic)).cloned());
+        (!added.is_empty()).then(|| format!("lacks these definitions of backup {backup}: {}", added.join(", ")))
+    }
+
+    /// Adds the later events to a topic. If it may lack some, returns the reasons.
+    async fn extend(&self, location: &BackupLocation, topic: &mut Topic) -> Result<Vec<String>, Error> {
         let directory = paths::topic(&self.earlier.cluster, topic.id);
         let mut shortfall = None;
         let mut source = &self.earlier.id;
         for backup in &self.backups {
             let Some(later) = backup.topics.get(&topic.id) else { continue };
             if let Some(reason) = reason_to_keep(topic, later)? {
-                let has_changed = !ends(topic).eq(ends(later));
-                return Ok(has_changed.then(|| format!("has no events after backup {source}, because {reason}")));
+                let has_changed = !ends(topic).eq(ends(later)) || !topic.delayed_objects().eq(later.delayed_objects());
+                return Ok(Vec::from_iter(
+                    has_changed.then(|| format!("has no events after backup {source}, because {reason}")),
+                ));
             }
             if let Some(deleted) = deleted_offsets(topic, later) {
                 shortfall.get_or_insert(format!(
@@ -160,33 +169,42 @@ impl LaterBackups {
                     backup.id
                 ));
             }
-            self.append(location, &directory, topic, later).await?;
+            let omitted = self.append(location, &directory, topic, later, backup.is_after).await?;
             if backup.is_after {
-                return Ok(shortfall);
+                let delayed =
+                    format!("lacks the delayed events of backup {} whose time is after --until ({omitted})", backup.id);
+                return Ok(shortfall.into_iter().chain((omitted > 0).then_some(delayed)).collect());
             }
             source = &backup.id;
         }
-        Ok(Some(format!("has no events after backup {source}, because the later backups do not have the topic")))
+        Ok(vec![format!("has no events after backup {source}, because the later backups do not have the topic")])
     }
 
+    /// Only the last backup supplies delayed events. Returns the number of those that are too new.
     async fn append(
         &self,
         location: &BackupLocation,
         directory: &str,
         topic: &mut Topic,
         later: &Topic,
-    ) -> Result<(), Error> {
+        is_last: bool,
+    ) -> Result<u64, Error> {
         let partitions_before = topic.partitions.len();
         topic.partitions.resize(later.partitions.len().max(partitions_before), Partition::default());
         let mut appends = Vec::new();
         for ((partition, later), index) in topic.partitions.iter_mut().zip(&later.partitions).zip(0..) {
-            appends.push(SavedPartition { location, directory, index }.append(partition, later, self.until_ms));
+            let saved = SavedPartition { location, directory, index };
+            appends.push(async move {
+                saved.append(partition, later, self.until_ms).await?;
+                if is_last { saved.add_delayed(partition, later, self.until_ms).await } else { Ok(0) }
+            });
         }
-        futures::stream::iter(appends).buffer_unordered(CONCURRENT_PARTITIONS_MAX).try_collect::<()>().await?;
+        let omitted: Vec<u64> =
+            futures::stream::iter(appends).buffer_unordered(CONCURRENT_PARTITIONS_MAX).try_collect().await?;
 
         let mut settings: v1::Topic = message(&topic.settings)?;
         let later_settings: v1::Topic = message(&later.settings)?;
-        if topic.partitions[partitions_before..].iter().all(|added| added.objects.is_empty()) {
+        if topic.partitions[partitions_before..].iter().all(|added| added.objects.is_empty() && !added.has_delayed()) {
             topic.partitions.truncate(partitions_before);
         } else {
             settings.partitions = later_settings.partitions;
@@ -202,8 +220,23 @@ impl LaterBackups {
         for (name, ticks) in &mut topic.ticks {
             ticks.count = ticks.count.max(later.ticks.get(name).map_or(0, |later| later.count));
         }
-        Ok(())
+        Ok(omitted.iter().sum())
     }
+}
+
+/// Names a topic's groups, handlers, schedules and schema versions.
+fn definitions(topic: &Topic) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for group in &topic.groups {
+        let name = &group.settings["name"];
+        names.insert(format!("group {name}"));
+        if group.handler.is_some() {
+            names.insert(format!("the handler of group {name}"));
+        }
+    }
+    names.extend(topic.schedules.iter().map(|schedule| format!("schedule {}", schedule["name"])));
+    names.extend(topic.schemas.iter().map(|schema| format!("schema version {}", schema["version"])));
+    names
 }
 
 fn ends(topic: &Topic) -> impl Iterator<Item = u64> {

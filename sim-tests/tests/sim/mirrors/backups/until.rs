@@ -161,6 +161,40 @@ fn a_delayed_event_is_stored_once_whenever_it_was_due() {
 }
 
 #[test]
+fn keeps_the_delayed_events_that_were_published_between_the_backups() {
+    run(2100, 1, |sites| async move {
+        let (source, target) = (&sites.source, &sites.standby);
+        let location = BackupLocation::in_memory();
+        let remind = async |text: &'static str, delay_ms: i64| {
+            let event = Event { deliver_at_ms: now_ms() + delay_ms, ..weft_sdk::event("key", text) };
+            source.send("reminders", event).await
+        };
+        source.client.topics().create("reminders", 1).await?;
+        remind("in both backups", 15_000).await?;
+        back_up(&source.client, &location).await?;
+        remind("due before the time", 1_000).await?;
+        remind("due before the backup", 4_000).await?;
+        remind("waiting", 20_000).await?;
+        sleep(ms(2_000)).await;
+        let time = instant().await;
+        remind("delivered mistake", 1_000).await?;
+        remind("waiting mistake", 10_000).await?;
+        source.client.groups().create("reminders", "mailer", StartAt::Earliest, GroupSettings::default()).await?;
+        sleep(ms(3_000)).await;
+        back_up(&source.client, &location).await?;
+
+        for _ in 0..2 {
+            let warnings = restore(&target.client, &location, &until(time)).await?.warnings.concat();
+            assert!(warnings.contains("after --until (2)") && warnings.contains("group \"mailer\""), "{warnings}");
+        }
+        sleep(ms(20_000)).await;
+        let expected = ["due before the time", "due before the backup", "in both backups", "waiting"];
+        assert_eq!(target.values("reminders").await, expected);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_transaction_that_was_open_at_the_earlier_cut_is_whole() {
     run(2097, 1, |sites| async move {
         let (source, target) = (&sites.source, &sites.standby);
