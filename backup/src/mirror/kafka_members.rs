@@ -7,24 +7,65 @@ use weft_sdk::kafka_groups::{KafkaGroup, KafkaGroupSummary};
 use weft_sdk::{Client, ErrorCode};
 
 use super::described_cut::TopicAtCut;
-use crate::callbacks::WaitNotice;
 use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::format::manifest::KafkaOffset;
 use crate::source::reader::describe_fully;
 
+/// A partition that a member of a Kafka group reads.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Assignment {
+    pub(super) namespace: String,
+    pub(super) group: String,
+    pub(super) topic: String,
+    partition: u32,
+}
+
+impl Assignment {
+    fn new(group: &KafkaGroup, topic: &str, partition: u32) -> Assignment {
+        Assignment { namespace: group.namespace.clone(), group: group.name.clone(), topic: topic.to_owned(), partition }
+    }
+}
+
+/// Returns the assignments of all groups.
+pub(super) async fn assignments(client: &Client) -> Result<BTreeSet<Assignment>, Error> {
+    let mut assignments = BTreeSet::new();
+    for group in running_groups(client, |_| true).await? {
+        for assigned in group.members.iter().flat_map(|member| &member.assignments) {
+            assignments
+                .extend(assigned.partitions.iter().map(|index| Assignment::new(&group, &assigned.topic, *index)));
+        }
+    }
+    Ok(assignments)
+}
+
+/// Returns the assigned partitions that have events, but no committed offset.
+pub(super) async fn without_position(client: &Client) -> Result<BTreeSet<Assignment>, Error> {
+    let mut assignments = BTreeSet::new();
+    for group in running_groups(client, |_| true).await? {
+        assignments.extend(uncommitted_with_events(client, &group).await?);
+    }
+    Ok(assignments)
+}
+
+async fn uncommitted_with_events(client: &Client, group: &KafkaGroup) -> Result<Vec<Assignment>, Error> {
+    let mut assignments = Vec::new();
+    for (topic, uncommitted) in uncommitted_partitions(group) {
+        let described = describe_fully(&client.in_namespace(&group.namespace), topic).await?;
+        let partitions = described.partitions.iter().filter(|it| uncommitted.contains(&it.partition) && !is_empty(it));
+        assignments.extend(partitions.map(|it| Assignment::new(group, topic, it.partition)));
+    }
+    Ok(assignments)
+}
+
 /// Returns whether no consumer has an event left to commit.
 pub(super) async fn have_committed(client: &Client) -> Result<bool, Error> {
     // A group that commits in transactions cannot advance any more, and repeats nothing.
     for group in running_groups(client, |group| !group.commits_in_transactions).await? {
-        if group.offsets.iter().any(|offset| offset.lag != Some(0)) {
+        if group.offsets.iter().any(|offset| offset.lag != Some(0))
+            || !uncommitted_with_events(client, &group).await?.is_empty()
+        {
             return Ok(false);
-        }
-        for (topic, uncommitted) in uncommitted_partitions(&group) {
-            let described = describe_fully(&client.in_namespace(&group.namespace), topic).await?;
-            if described.partitions.iter().any(|it| uncommitted.contains(&it.partition) && !is_empty(it)) {
-                return Ok(false);
-            }
         }
     }
     Ok(true)
@@ -32,13 +73,7 @@ pub(super) async fn have_committed(client: &Client) -> Result<bool, Error> {
 
 /// Gives each running group an offset for the empty partitions that it has not committed. Its consumers could otherwise start at the
 /// standby's end, after the first new events.
-///
-/// In a partition with events, only the consumer knows whether it began at the start or at the end, so that causes a notice.
-pub(super) async fn add_missing_offsets(
-    client: &Client,
-    topics: &mut [TopicAtCut],
-    on_notice: &WaitNotice,
-) -> Result<(), Error> {
+pub(super) async fn add_missing_offsets(client: &Client, topics: &mut [TopicAtCut]) -> Result<(), Error> {
     for group in running_groups(client, |_| true).await? {
         for (name, uncommitted) in uncommitted_partitions(&group) {
             let mut snapshots = topics.iter_mut().map(|topic| &mut topic.snapshot);
@@ -46,24 +81,14 @@ pub(super) async fn add_missing_offsets(
             else {
                 continue;
             };
-            let partitions = snapshot.partitions.iter().filter(|it| uncommitted.contains(&it.partition));
-            let (empty, others): (Vec<_>, Vec<_>) = partitions.partition(|it| is_empty(it));
-            for partition in empty {
+            for partition in snapshot.partitions.iter().filter(|it| uncommitted.contains(&it.partition) && is_empty(it))
+            {
                 let offset = KafkaOffset {
                     partition: partition.partition,
                     offset: partition.end_offset(),
                     metadata: String::new(),
                 };
                 snapshot.topic.kafka_groups.entry(group.name.clone()).or_default().push(offset);
-            }
-            if !others.is_empty() {
-                on_notice(&format!(
-                    "Kafka group {:?} has no commit for {} of the partitions of topic {}; with auto.offset.reset=latest, it skips \
-                     the events that arrive there before it joins again",
-                    group.name,
-                    others.len(),
-                    snapshot.topic.full_name()
-                ));
             }
         }
     }

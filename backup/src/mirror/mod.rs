@@ -22,6 +22,7 @@ mod process;
 mod producers;
 mod promote;
 mod redirect;
+mod rejoin;
 mod reversal;
 mod round_result;
 mod running_calls;

@@ -1,5 +1,6 @@
 //! The process of a mirror: repeats rounds, reports its health, and performs a planned switch.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -15,7 +16,9 @@ use super::round_result::{CompletedCut, RoundResult};
 use super::session::MirrorSession;
 use super::switch_checks::{check_can_begin, check_can_promote, check_is_repetition};
 use super::target_checks::check_target;
-use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, fence, producers, promote};
+use super::{
+    MirrorHandle, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, fence, producers, promote, rejoin,
+};
 use crate::error::Error;
 use crate::ids::random;
 
@@ -66,14 +69,40 @@ pub async fn switch(
             Box::pin(process.copy_all_or_cancel(source)).await?;
         }
     }
-    let mirror = MirrorHandle::new(target, &options.name);
-    let mut report = Box::pin(promote::complete(&mirror, MirrorPromotion::Planned, PromoteOptions::default())).await?;
-    match Box::pin(redirect_clients(&mirror, source)).await {
-        Ok(is_redirected) => report.is_redirected = is_redirected,
-        Err(error) => {
-            report.warnings.push(format!("the source does not redirect its clients yet: {error}; repeat the switch"));
+    Box::pin(hand_over(&MirrorHandle::new(target, &options.name), source, options)).await
+}
+
+/// Completes the promotion of a switch, and moves the source's clients. Nothing here fails because of the source.
+async fn hand_over(
+    mirror: &MirrorHandle,
+    source: &mut impl MirrorSource,
+    options: &MirrorOptions,
+) -> Result<PromoteReport, Error> {
+    let mut warnings = Vec::new();
+    let mut awaited = BTreeSet::new();
+    if let Some(source) = source.as_weft() {
+        match rejoin::awaited(&source.client, &mirror.client).await {
+            Ok(found) => awaited = found,
+            Err(error) => warnings.push(format!("Kafka consumers without committed offsets may skip events: {error}")),
         }
     }
+
+    let holds_writes = !awaited.is_empty();
+    let mut report =
+        Box::pin(promote::complete(mirror, MirrorPromotion::Planned, PromoteOptions::default(), holds_writes)).await?;
+    match Box::pin(redirect_clients(mirror, source)).await {
+        Ok(is_redirected) => report.is_redirected = is_redirected,
+        Err(error) => {
+            warnings.push(format!("the source does not redirect its clients yet: {error}; repeat the switch"))
+        }
+    }
+    if report.is_redirected {
+        rejoin::wait(&mirror.client, &mut awaited, options).await;
+    }
+    rejoin::release_writes(mirror).await.map_err(|error| {
+        Error::Refused(format!("the standby is promoted, but may still reject writes: {error}; repeat the switch"))
+    })?;
+    report.warnings.extend(warnings.into_iter().chain(rejoin::warnings(&awaited)));
     Ok(report)
 }
 

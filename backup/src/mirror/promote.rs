@@ -11,7 +11,8 @@ use super::checkpoint::TopicCheckpoint;
 use super::standby::full_name;
 use super::weft_source::IDENTITY_PREFIX;
 use super::{
-    Checkpoint, MirrorHandle, MirrorOptions, Standby, checkpoint_log, definitions, deleted_topics, group_ids, producers,
+    Checkpoint, MirrorHandle, MirrorOptions, Standby, checkpoint_log, definitions, deleted_topics, group_ids,
+    producers, rejoin,
 };
 use crate::concurrent::try_all;
 use crate::error::Error;
@@ -78,13 +79,17 @@ pub async fn promote(target: &Client, name: &str, options: PromoteOptions) -> Re
             "only a Weft source can be fenced; revoke write access in Kafka, and promote without --fence".into(),
         ));
     }
-    Box::pin(complete(&mirror, promotion, options)).await
+    let report = Box::pin(complete(&mirror, promotion, options, false)).await?;
+    rejoin::release_writes(&mirror).await?;
+    Ok(report)
 }
 
+/// With `holds_writes`, the cluster rejects publishes until [`rejoin::release_writes`].
 pub(super) async fn complete(
     mirror: &MirrorHandle,
     promotion: MirrorPromotion,
     options: PromoteOptions,
+    holds_writes: bool,
 ) -> Result<PromoteReport, Error> {
     let begin = if options.fence { Change::PromoteWithFence } else { Change::Promote };
     let status = mirror.change(begin(promotion.into())).await?.mirror.unwrap_or_default();
@@ -116,6 +121,9 @@ pub(super) async fn complete(
             )));
         }
     };
+    if holds_writes {
+        rejoin::hold_writes(&mirror.client).await?;
+    }
     report.fence = mirror.change(Change::Finish(true)).await?.mirror.unwrap_or_default().fence();
     let warnings = [restored.warnings, restored.refused].concat();
     report.cut_ms = checkpoint.sealed_ms.or(report.cut_ms);

@@ -168,7 +168,7 @@ impl WeftSource {
         }
 
         if self.is_stopped {
-            kafka_members::add_missing_offsets(&self.client, &mut topics, &self.on_notice).await?;
+            kafka_members::add_missing_offsets(&self.client, &mut topics).await?;
         }
 
         let mut copied = CopiedCut::default();

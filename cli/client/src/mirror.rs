@@ -121,7 +121,8 @@ async fn until_signals<T>(
     options: &MirrorOptions,
     work: impl Future<Output = Result<T, weft_backup::Error>>,
 ) -> Result<T, Failure> {
-    let mut signals = ShutdownSignals::for_node()?;
+    // A switch that ends with its terminal would leave a cluster read-only.
+    let mut signals = ShutdownSignals::for_interactive()?;
     let interrupted = async {
         signals.next().await;
         options.stop.cancel();

@@ -1,14 +1,17 @@
 //! The topic IDs and positions with which Kafka clients continue at a standby.
 
 use bytes::{BufMut, BytesMut};
+use tokio::time::{sleep, timeout};
 use weft_kafka_wire::Uuid;
 use weft_kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use weft_kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use weft_sim::workload::kafka::transactions::client::Broker;
+use weft_sim::workload::queries::eventually;
 
 use super::reversals::reverse;
-use super::{Site, run};
+use super::{Site, Sites, run};
+use crate::scenarios::ms;
 
 /// Returns the UUID of each topic, after checking that it leads back to that topic.
 async fn uuids(site: &Site) -> Vec<Uuid> {
@@ -100,10 +103,70 @@ fn a_running_group_gets_an_offset_for_empty_partitions_only() {
         }
         sites.source.publish("unread", "first").await?;
         join(&sites.source, &["empty", "unread"]).await;
-        sites.switch().await?;
+        let warnings = sites.switch().await?.warnings;
+        assert!(
+            warnings.len() == 1 && warnings[0].contains("topic default/unread, and has not joined"),
+            "{warnings:?}"
+        );
+        sites.standby.publish("unread", "second").await?;
 
         let offsets = sites.standby.client.kafka_groups().describe("billing").await?.offsets;
         assert_eq!(Vec::from_iter(offsets.iter().map(|it| (&*it.topic, it.offset))), [("empty", 0)]);
         Ok(())
     });
+}
+
+/// Gives the source a consumer that has not committed in a partition with an event.
+async fn join_quiet_topic(sites: &Sites) -> turmoil::Result {
+    sites.source.client.topics().create("quiet", 1).await?;
+    sites.source.publish("quiet", "old").await?;
+    join(&sites.source, &["quiet"]).await;
+    Ok(())
+}
+
+async fn wait_for_redirect(sites: &Sites) {
+    eventually("the source redirects", async || sites.source.client.cluster().status().await.ok()?.redirect).await;
+}
+
+#[test]
+fn the_standby_accepts_no_event_before_a_consumer_without_a_commit_has_its_position() {
+    run(2164, 1, |sites| async move {
+        join_quiet_topic(&sites).await?;
+        let publish = async {
+            let attempt = async || sites.standby.publish("quiet", "new").await.ok();
+            eventually("the standby accepts writes", attempt).await.offset()
+        };
+        let consume = async {
+            wait_for_redirect(&sites).await;
+            sleep(ms(5_000)).await;
+            join(&sites.standby, &["quiet"]).await;
+            sites.standby.records("quiet").await.1
+        };
+
+        let (report, offset, position) = tokio::join!(sites.switch(), publish, consume);
+        assert_eq!((offset, position), (1, 1));
+        assert_eq!(report?.warnings, [""; 0]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_switch_that_is_killed_while_it_waits_for_consumers_is_completed_by_either_command() {
+    for has_source in [true, false] {
+        run(2165, 1, move |sites| async move {
+            join_quiet_topic(&sites).await?;
+            tokio::select! {
+                biased;
+                () = wait_for_redirect(&sites) => {}
+                outcome = sites.switch() => panic!("{outcome:?}"),
+            }
+            let held = timeout(ms(1_000), sites.standby.publish("quiet", "held")).await;
+            assert!(!matches!(held, Ok(Ok(_))), "{held:?}");
+
+            let completed = if has_source { sites.switch().await } else { sites.promote(false).await };
+            completed?;
+            sites.standby.publish("quiet", "new").await?;
+            Ok(())
+        });
+    }
 }
