@@ -16,6 +16,8 @@ use crate::topics::{ClusterLayout, TopicPartition};
 /// The first version of OffsetFetch that takes several groups.
 const BATCHED_VERSION: i16 = 8;
 const GROUPS_PER_REQUEST: usize = 50;
+/// A group that does not exist, so that only a rule for all groups permits describing it.
+const PROBE_GROUP: &str = "~weft-mirror-probe";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CommittedOffset {
@@ -108,6 +110,22 @@ impl GroupReader {
         }
         Ok(())
     }
+}
+
+/// Fails unless the user may describe all groups. Kafka omits the others from its lists, without an error.
+pub(crate) async fn check_all_visible(pool: &BrokerPool, layout: &ClusterLayout) -> Result<(), SourceError> {
+    // A broker checks the permission before it checks whether it is the coordinator.
+    let any_broker = layout.leaders.keys().next().ok_or_else(|| omitted("the brokers"))?;
+    let request = DescribeGroupsRequest { groups: vec![PROBE_GROUP.to_owned()], ..Default::default() };
+    let described = pool.call(any_broker, 0..=5, &request).await?.groups;
+    if described.iter().any(|group| group.error_code == ErrorCode::GROUP_AUTHORIZATION_FAILED) {
+        return Err(SourceError::Blocked(
+            "Kafka can hide groups from this user, and those would get no offsets; allow Describe on all groups, or pass \
+             --allow-hidden-groups"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 async fn read_at(

@@ -15,7 +15,7 @@ use crate::brokers::BrokerPool;
 use crate::connection::KafkaAccess;
 use crate::error::{SourceError, omitted};
 use crate::fetch::copy_all;
-use crate::groups::{GroupOffsets, GroupReader};
+use crate::groups::{GroupOffsets, GroupReader, check_all_visible};
 use crate::offsets::{Boundary, PartitionOffsets, list_offsets};
 use crate::partition::{PartitionCopy, TopicCopy};
 use crate::snapshot::{KafkaSnapshot, SnapshotQueue};
@@ -32,6 +32,7 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 pub struct KafkaSource {
     pool: Arc<BrokerPool>,
     selection: TopicSelection,
+    allows_hidden_groups: bool,
     namespace: String,
     cluster_id: Option<String>,
     metadata: MetadataReader,
@@ -56,6 +57,7 @@ impl KafkaSource {
         KafkaSource {
             pool: Arc::new(BrokerPool::new(access)),
             selection,
+            allows_hidden_groups: false,
             namespace: if namespace.is_empty() { "default" } else { namespace }.to_owned(),
             cluster_id: None,
             metadata: MetadataReader::default(),
@@ -69,6 +71,12 @@ impl KafkaSource {
             targets: BTreeMap::new(),
             stopped: None,
         }
+    }
+
+    /// Sets whether a new mirror and a switch accept a user from whom Kafka can hide groups. Those get no offsets. Defaults to false.
+    #[must_use]
+    pub fn allow_hidden_groups(self, allows_hidden_groups: bool) -> KafkaSource {
+        KafkaSource { allows_hidden_groups, ..self }
     }
 
     async fn retry<T>(
@@ -95,6 +103,11 @@ impl KafkaSource {
             ));
         }
         ClusterLayout::new(metadata, &self.selection, &self.mirrored)
+    }
+
+    async fn ends(&mut self) -> Result<PartitionOffsets, SourceError> {
+        let layout = self.layout().await?;
+        list_offsets(&self.pool, &layout, Boundary::End).await
     }
 
     /// Returns a snapshot, and the stable offsets after it.
@@ -314,7 +327,13 @@ impl MirrorSource for KafkaSource {
     async fn state(&mut self) -> Result<SourceState, Error> {
         let layout = self.retry(async |source| source.layout().await).await?;
         let topics = layout.topics.keys().chain(layout.unavailable.keys()).map(|name| self.full_name(name)).collect();
-        Ok(SourceState { topics, is_read_only: None })
+        if !self.allows_hidden_groups {
+            self.retry(async |source| check_all_visible(&source.pool, &layout).await).await?;
+        }
+
+        let ends = self.retry(async |source| source.ends().await).await?;
+        let ends = ends.into_iter().map(|(id, end)| ((self.full_name(&id.topic), id.index.cast_unsigned()), end));
+        Ok(SourceState { topics, is_read_only: None, ends: ends.collect() })
     }
 
     async fn copy(&mut self, standby: &Standby) -> Result<CopiedCut, Error> {

@@ -34,6 +34,7 @@ mod topic_copies;
 mod weft_source;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ pub use crate::format::manifest::{KafkaOffset, KafkaOffsets};
 pub use checkpoint::Checkpoint;
 pub use copied_cut::{CopiedCut, CopyBudget};
 pub use process::{cancel, run, switch};
-pub use promote::{PromoteOptions, PromoteReport, promote};
+pub use promote::{PromoteOptions, PromoteReport, PromotedCounts, promote};
 pub use standby::{SourceTopic, Standby, StandbyTopic};
 pub use weft_source::WeftSource;
 pub use writer::PartitionWriter;
@@ -94,6 +95,8 @@ pub struct SourceState {
     pub topics: Vec<String>,
     /// Whether a switch has restricted writes. `None` for a source that only its operator can stop.
     pub is_read_only: Option<bool>,
+    /// For such a source, the end offset of each partition, by `NAMESPACE/NAME` and index.
+    pub ends: BTreeMap<(String, u32), u64>,
 }
 
 /// Checks that the standby protects events as well as the source does. Only the caller can connect without credentials.

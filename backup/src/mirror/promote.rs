@@ -1,5 +1,7 @@
 //! Promotes a standby. Each step can be repeated, and nothing is delivered or published until the last.
 
+use std::collections::BTreeSet;
+
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
     self, CutSchedule, MirrorBounds, MirrorFence, MirrorPartitionRequest, MirrorPhase, MirrorPromotion, MirrorStatus,
@@ -54,12 +56,37 @@ pub struct PromoteReport {
     pub warnings: Vec<String>,
     /// The topics that a partial cut lacks, as `NAMESPACE/NAME`.
     pub missing_topics: Vec<String>,
+    /// What the cluster has taken over. `None` if an earlier attempt has completed the promotion.
+    pub counts: Option<PromotedCounts>,
     /// The state of [`PromoteOptions::fence`].
     pub fence: MirrorFence,
     /// The groups and schedules that [`PromoteOptions::paused`] has kept from running.
     pub paused: Vec<PausedWork>,
     /// Whether a switch has made its source send clients to the standby.
     pub is_redirected: bool,
+}
+
+/// The numbers of objects that a promotion has restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PromotedCounts {
+    /// Topics.
+    pub topics: usize,
+    /// Weft's consumer groups.
+    pub groups: usize,
+    /// Kafka groups with offsets.
+    pub kafka_groups: usize,
+}
+
+impl PromotedCounts {
+    fn of(checkpoint: &Checkpoint) -> PromotedCounts {
+        let mut groups = 0;
+        let mut kafka_groups = BTreeSet::new();
+        for topic in checkpoint.topics.values().map(|topic| &topic.saved) {
+            groups += topic.groups.len();
+            kafka_groups.extend(topic.kafka_groups.keys().map(|name| (&topic.namespace, name)));
+        }
+        PromotedCounts { topics: checkpoint.topics.len(), groups, kafka_groups: kafka_groups.len() }
+    }
 }
 
 /// Makes a mirror's topics writable without its source, or completes an interrupted promotion.
@@ -98,6 +125,7 @@ pub(super) async fn complete(
         cut_ms: status.checkpoint.map(|_| status.cut_ms),
         warnings: Vec::new(),
         missing_topics: Vec::new(),
+        counts: None,
         fence: status.fence(),
         paused: Vec::new(),
         is_redirected: false,
@@ -127,6 +155,7 @@ pub(super) async fn complete(
     report.fence = mirror.change(Change::Finish(true)).await?.mirror.unwrap_or_default().fence();
     let warnings = [restored.warnings, restored.refused].concat();
     report.cut_ms = checkpoint.sealed_ms.or(report.cut_ms);
+    report.counts = Some(PromotedCounts::of(&checkpoint));
     let missing_topics = checkpoint.missing.into_iter().map(|topic| topic.name).collect();
     Ok(PromoteReport { warnings, missing_topics, paused: restored.paused, ..report })
 }

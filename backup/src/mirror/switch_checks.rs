@@ -1,14 +1,16 @@
 //! The checks that keep a planned switch from leaving both clusters writable or neither, and from reporting a false success.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{MirrorPhase, MirrorPromotion, MirrorStatus, WriteMode};
-use weft_sdk::{Client, ClusterStatus};
+use weft_sdk::{Client, ClusterStatus, StartAt};
 
 use super::standby::full_name;
-use super::{Checkpoint, KafkaOffset, MirrorSource};
+use super::{Checkpoint, MirrorSource};
+use crate::concurrent::try_all;
 use crate::error::Error;
+use crate::source::reader::describe_fully;
 
 /// Checks both clusters before a switch changes either.
 pub(super) async fn check_can_begin(
@@ -46,21 +48,34 @@ pub(super) async fn check_can_begin(
 pub(super) async fn check_can_promote(standby: &Client, checkpoint: &Checkpoint) -> Result<(), Error> {
     check_standby_is_writable(standby).await?;
 
-    let topics = Vec::from_iter(checkpoint.topics.values().filter(|topic| !topic.saved.kafka_groups.is_empty()));
-    if topics.is_empty() {
+    if checkpoint.topics.values().all(|topic| topic.saved.kafka_groups.is_empty()) {
         return Ok(());
     }
-    for group in standby.in_namespace("*").kafka_groups().list().await?.iter().filter(|group| group.members > 0) {
+    for group in standby.in_namespace("*").kafka_groups().list().await? {
+        let topics =
+            Vec::from_iter(checkpoint.topics.values().map(|it| &it.saved).filter(|it| it.namespace == group.namespace));
+        if !topics.iter().any(|topic| topic.kafka_groups.contains_key(&group.name)) {
+            continue;
+        }
         let current = standby.in_namespace(&group.namespace).kafka_groups().describe(&group.name).await?.offsets;
-        for topic in topics.iter().map(|topic| &topic.saved).filter(|topic| topic.namespace == group.namespace) {
-            let is_committed = |saved: &KafkaOffset| {
-                let mut offsets = current.iter().filter(|it| it.topic == topic.name && it.partition == saved.partition);
-                offsets.any(|it| it.offset == saved.offset.cast_signed())
-            };
-            if !topic.kafka_groups.get(&group.name).is_none_or(|saved| saved.iter().all(is_committed)) {
+        for topic in topics {
+            let saved = topic.kafka_groups.get(&group.name).into_iter().flatten();
+            let saved = BTreeMap::from_iter(saved.map(|it| (it.partition, it.offset.cast_signed())));
+            let own = current.iter().filter(|it| it.topic == topic.name && it.offset >= 0);
+            let own = BTreeMap::from_iter(own.map(|it| (it.partition, it.offset)));
+            if group.members > 0 && own != saved {
                 return Err(Error::Refused(format!(
                     "Kafka group {:?} has members on the standby, so it cannot get the source's offsets; stop them",
                     group.name
+                )));
+            }
+            // A promotion can replace an offset, but cannot remove one.
+            if own.keys().any(|partition| !saved.contains_key(partition)) {
+                return Err(Error::Refused(format!(
+                    "Kafka group {:?} has offsets for topic {} that only the standby has, so it would skip records; delete the \
+                     group on the standby",
+                    group.name,
+                    topic.full_name()
                 )));
             }
         }
@@ -115,8 +130,36 @@ async fn find_difference(
         return Ok(Some("the source accepts writes again".into()));
     }
     let present = topic_names(standby).await?;
-    let missing = state.topics.iter().find(|topic| !present.contains(*topic));
-    Ok(missing.map(|topic| format!("the standby lacks topic {topic}")))
+    if let Some(topic) = state.topics.iter().find(|topic| !present.contains(*topic)) {
+        return Ok(Some(format!("the standby lacks topic {topic}")));
+    }
+
+    // No process reports after the promotion has begun.
+    let promoted_ms = mirror.reported_ms;
+    let checks = state.ends.iter().map(|((topic, index), end)| has_copied(standby, topic, *index, *end, promoted_ms));
+    let behind = state.ends.keys().zip(try_all(checks).await?).find(|(_, has_copied)| !has_copied);
+    Ok(behind.map(|((topic, index), _)| {
+        format!("the source has since received records in partition {index} of topic {topic}")
+    }))
+}
+
+/// Whether a partition had reached the offset `end` before its promotion. The standby may have stored its own events since.
+async fn has_copied(standby: &Client, topic: &str, index: u32, end: u64, promoted_ms: i64) -> Result<bool, Error> {
+    if end == 0 {
+        return Ok(true);
+    }
+    let (namespace, name) = topic.split_once('/').unwrap_or_default();
+    let client = standby.in_namespace(namespace);
+    let partitions = describe_fully(&client, name).await?.partitions;
+    let Some(partition) = partitions.get(index as usize).filter(|it| it.end_offset() >= end) else { return Ok(false) };
+    if partition.start_offset() >= end {
+        return Ok(true);
+    }
+
+    let mut observer =
+        client.subscriber(name).partition(index).start(StartAt::Offset(end - 1)).until_end().observe().await?;
+    let Some(last) = observer.next_batch().await? else { return Ok(true) };
+    Ok(last.batch.header().base_offset >= end || last.batch.header().log_time_ms <= promoted_ms)
 }
 
 /// Whether a switch has stopped a cluster's writes. It may have become a standby since.

@@ -58,7 +58,8 @@ impl MirrorSource for WeftSource {
     async fn state(&mut self) -> Result<SourceState, Error> {
         let mut topics = topic_names(&self.client).await?;
         topics.retain(|name| !self.excluded.contains(name));
-        Ok(SourceState { topics: Vec::from_iter(topics), is_read_only: Some(is_read_only(&self.client).await?) })
+        let is_read_only = Some(is_read_only(&self.client).await?);
+        Ok(SourceState { topics: Vec::from_iter(topics), is_read_only, ends: BTreeMap::new() })
     }
 
     async fn copy(&mut self, standby: &Standby) -> Result<CopiedCut, Error> {

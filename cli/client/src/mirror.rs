@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use weft_backup::mirror::{self, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, WeftSource};
+use weft_backup::mirror::{
+    self, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, PromotedCounts, WeftSource,
+};
 use weft_cli_base::args::{Mirror as Command, MirrorSourceArgs};
 use weft_cli_base::context;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, format_time};
+use weft_cli_base::output::{Output, format_time, plural};
 use weft_cli_base::server::Target;
 use weft_cli_base::signals::ShutdownSignals;
 use weft_proto::v1::{MirrorFence, MirrorPromotion};
@@ -138,7 +140,8 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
     let cut =
         report.cut_ms.map_or_else(|| "without a cut".to_owned(), |ms| format!("at the cut of {}", format_time(ms)));
     let (kind, result) = match report.promotion {
-        MirrorPromotion::Planned => ("planned", "without loss".to_owned()),
+        MirrorPromotion::Planned if report.warnings.is_empty() => ("planned", "without loss".to_owned()),
+        MirrorPromotion::Planned => ("planned", "with all events, and the warnings above".to_owned()),
         MirrorPromotion::AllEvents => ("all_events", format!("{cut}, with all copied events")),
         MirrorPromotion::PartialCut => ("partial_cut", format!("{cut}, which is partial")),
         MirrorPromotion::LastCut | MirrorPromotion::Unspecified => ("last_cut", cut),
@@ -152,6 +155,16 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
         }
         MirrorFence::Done => lines.push("the source is fenced".to_owned()),
     }
+    let mut counts = json!(null);
+    if let Some(PromotedCounts { topics, groups, kafka_groups }) = report.counts {
+        counts = json!({"topics": topics, "groups": groups, "kafka_groups": kafka_groups});
+        lines.push(format!(
+            "took over {}, {} and {}",
+            plural(topics, "topic"),
+            plural(groups, "group"),
+            plural(kafka_groups, "Kafka group")
+        ));
+    }
     let advice = match report.is_redirected {
         true => "SDK and Kafka clients follow; point the cluster's name here, and restart agents",
         false => "connect applications to this cluster",
@@ -160,7 +173,7 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
     let object = json!({
         "promoted": name, "promotion": kind, "cut_ms": report.cut_ms, "warnings": report.warnings,
         "missing_topics": report.missing_topics, "fence": status::fence(report.fence),
-        "paused": crate::backup::paused_json(&report.paused), "redirected": report.is_redirected,
+        "paused": crate::backup::paused_json(&report.paused), "redirected": report.is_redirected, "counts": counts,
     });
     output.print_result_lines(&object, &lines)
 }

@@ -13,6 +13,9 @@ pub struct KafkaSourceArgs {
     /// Kafka topic to copy. Here and in --exclude-topic, * matches any text. Repeatable.
     #[arg(long = "topic", value_name = "TOPIC", requires = "from_kafka", conflicts_with_all = ["from", "from_context"])]
     pub topics: Vec<String>,
+    /// Accept a Kafka user who may not describe all groups. The groups that Kafka hides get no offsets.
+    #[arg(long, requires = "from_kafka", conflicts_with_all = ["from", "from_context"])]
+    pub allow_hidden_groups: bool,
     /// Connect to Kafka with TLS. Trusts the system's CAs, unless --from-tls-ca is set.
     #[arg(long, requires = "from_kafka", conflicts_with_all = ["from", "from_context"])]
     pub from_tls: bool,

@@ -27,7 +27,7 @@ pub(super) fn source(args: MirrorSourceArgs, namespace: &str) -> Result<KafkaSou
     };
     let access = KafkaAccess { bootstrap: kafka.from_kafka, connector: Connector::tcp(), tls, login };
     let selection = TopicSelection { include: kafka.topics, exclude: args.excluded_topics };
-    Ok(KafkaSource::new(access, selection, namespace))
+    Ok(KafkaSource::new(access, selection, namespace).allow_hidden_groups(kafka.allow_hidden_groups))
 }
 
 fn mechanism(sasl: KafkaSasl) -> SaslMechanism {

@@ -150,6 +150,45 @@ fn a_repeated_switch_succeeds_only_with_the_same_source_and_topics() {
 }
 
 #[test]
+fn a_repeated_switch_fails_once_kafka_has_received_more_records() {
+    run(2078, 1, |sites| async move {
+        let sites = Sites { protocol: SourceProtocol::Kafka, ..sites };
+        switch_orders(&sites).await?;
+        sites.standby.publish("orders", "own").await?;
+        sites.switch().await?;
+
+        for case in ["as many as the standby", "more than the standby"] {
+            sites.source.publish("orders", case).await?;
+            let error = sites.switch().await.expect_err(case).to_string();
+            assert!(error.contains("received records in partition 0 of topic default/orders"), "{error}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_trial_commit_that_the_source_cannot_replace_fails_a_switch() {
+    run(2079, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        let committed = |topic: &str| vec![KafkaGroupOffset { topic: topic.into(), offset: 1, ..Default::default() }];
+        for topic in ["orders", "refunds"] {
+            source.client.topics().create(topic, 1).await?;
+            source.publish(topic, "first").await?;
+        }
+        source.client.kafka_groups().set_offsets("billing", committed("orders")).await?;
+        sites.copy().await;
+        standby.client.kafka_groups().set_offsets("billing", committed("refunds")).await?;
+
+        let error = sites.switch().await.expect_err("the group would skip a refund").to_string();
+        assert!(error.contains("default/refunds that only the standby has"), "{error}");
+        standby.client.kafka_groups().delete("billing").await?;
+        let counts = sites.switch().await?.counts.expect("it promotes");
+        assert_eq!((counts.topics, counts.groups, counts.kafka_groups), (2, 0, 1));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_switch_after_a_rehearsed_promotion_fails() {
     run(2084, 1, |sites| async move {
         sites.source.client.topics().create("orders", 1).await?;
