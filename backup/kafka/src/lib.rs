@@ -9,6 +9,7 @@
 //! | `topics`, `offsets`, `groups` | Queries for the cluster's state |
 //! | `snapshot` | Decides which group offsets are safe to copy, and whether the cluster is idle |
 //! | `records`, `partition`, `fetch` | Copy records |
+//! | `size_limit` | Raises size limits that would delete copied records |
 //! | `source` | The steps of a round and of a switch |
 
 mod brokers;
@@ -20,6 +21,7 @@ mod offsets;
 mod partition;
 mod records;
 mod sasl;
+mod size_limit;
 mod snapshot;
 mod source;
 mod topics;

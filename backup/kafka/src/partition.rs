@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use weft_backup::mirror::{Standby, StandbyTopic};
+use weft_backup::mirror::{SourceTopic, Standby, StandbyTopic};
 use weft_batch::Batch;
 use weft_kafka_wire::Uuid;
 use weft_kafka_wire::messages::fetch::PartitionData;
@@ -18,6 +18,8 @@ pub(crate) struct TopicCopy {
     pub(crate) id: Uuid,
     pub(crate) standby: Standby,
     pub(crate) target: StandbyTopic,
+    /// The topic with its settings in Kafka.
+    pub(crate) source: SourceTopic,
     /// Kafka Streams deletes the records as soon as it has processed them, and nothing else reads them.
     pub(crate) is_repartition: bool,
     /// No cut has had the topic, so its copy can still begin at a later offset.

@@ -18,6 +18,7 @@ use crate::fetch::copy_all;
 use crate::groups::{GroupOffsets, GroupReader, check_all_visible};
 use crate::offsets::{Boundary, PartitionOffsets, list_offsets};
 use crate::partition::{PartitionCopy, TopicCopy};
+use crate::size_limit::fit_to_copy;
 use crate::snapshot::{KafkaSnapshot, SnapshotQueue};
 use crate::topics::{ClusterLayout, MetadataReader, TopicPartition, TopicSelection, TopicSettings, read_settings};
 
@@ -42,6 +43,8 @@ pub struct KafkaSource {
     mirrored: BTreeSet<String>,
     settings: BTreeMap<String, TopicSettings>,
     settings_expire_at: Instant,
+    /// The topics whose raised size limit has been reported.
+    raised_limits: BTreeSet<String>,
     verified_epochs: BTreeMap<TopicPartition, i32>,
     /// Remembered, because Kafka can hide a divergence by reusing the offsets in the same leader epoch.
     diverged: BTreeMap<TopicPartition, String>,
@@ -66,6 +69,7 @@ impl KafkaSource {
             mirrored: BTreeSet::new(),
             settings: BTreeMap::new(),
             settings_expire_at: Instant::now(),
+            raised_limits: BTreeSet::new(),
             verified_epochs: BTreeMap::new(),
             diverged: BTreeMap::new(),
             targets: BTreeMap::new(),
@@ -176,6 +180,8 @@ impl KafkaSource {
             }
         }
 
+        self.raise_size_limits(&topics, standby).await?;
+
         match self.snapshots.advance(snapshot.clone(), &stable) {
             Ok(groups) => add_topics(&mut cut, &copies, groups),
             Err(_) => {
@@ -190,6 +196,29 @@ impl KafkaSource {
         }
         add_unfinished(&mut cut, &copies, standby).await?;
         Ok(cut)
+    }
+
+    /// Makes the size limits cover the records of this round, before its cut can be promoted.
+    async fn raise_size_limits(
+        &mut self,
+        topics: &BTreeMap<String, Arc<TopicCopy>>,
+        standby: &Standby,
+    ) -> Result<(), Error> {
+        for (name, topic) in topics {
+            let mut fitted = topic.source.clone();
+            fit_to_copy(&mut fitted, standby).await?;
+            if fitted == topic.source {
+                continue;
+            }
+            standby.topic(&fitted).await?;
+            if self.raised_limits.insert(name.clone()) {
+                standby.notify(&format!(
+                    "topic {name} gets a higher size limit than its retention.bytes, which would delete records that Kafka still \
+                     has; see `weft topic describe`"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Forgets what is known about earlier copies of the same names.
@@ -236,7 +265,9 @@ impl KafkaSource {
             let is_repartition = name.ends_with("-repartition") && settings.retention.unwrap_or_default().age_ms() == 0;
             let id = u128::from_be_bytes(topic.id.0);
             let source = SourceTopic { settings, identity: (id ^ (id >> 64)) as u64, ..SourceTopic::default() };
-            let target = match standby.topic(&source).await {
+            let mut fitted = source.clone();
+            fit_to_copy(&mut fitted, standby).await?;
+            let target = match standby.topic(&fitted).await {
                 Ok(target) => target,
                 Err(error) => {
                     cut.add_error(&self.full_name(name), error)?;
@@ -250,6 +281,7 @@ impl KafkaSource {
                 id: topic.id,
                 standby: standby.clone(),
                 target,
+                source,
                 is_repartition,
                 is_first_copy: cut_ms.is_none(),
                 tombstones_expire_ms: lifetime.map(|(from_ms, lifetime_ms)| from_ms.saturating_add(lifetime_ms)),

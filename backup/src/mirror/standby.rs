@@ -18,6 +18,7 @@ use super::checkpoint_log::CheckpointLog;
 use super::{CopiedCut, CopyBudget, MirrorHandle, MirrorOptions, PartitionWriter};
 use crate::api;
 use crate::error::Error;
+use crate::source::reader::describe_fully;
 
 /// A topic at the source. See `weft.v1.MirroredTopic`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -192,6 +193,17 @@ impl Standby {
         let mut topics = self.client().in_namespace("*").topics().list().await?;
         topics.retain(|topic| topic.mirror == self.mirror.name && !topic.name.starts_with(CHECKPOINTS_PREFIX));
         Ok(topics)
+    }
+
+    /// Returns the size of the largest partition of the topic with this name, in bytes. 0 if there is no such topic.
+    ///
+    /// # Errors
+    /// The standby does not respond.
+    pub async fn partition_bytes_max(&self, topic: &v1::Topic) -> Result<u64, Error> {
+        match describe_fully(&self.client().in_namespace(&topic.namespace), &topic.name).await {
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => Ok(0),
+            described => Ok(described?.partitions.iter().map(v1::PartitionDescription::bytes).max().unwrap_or(0)),
+        }
     }
 
     /// Creates a topic, or updates its settings and partitions if they have changed. The copy of an earlier topic of that name is

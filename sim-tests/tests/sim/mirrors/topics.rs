@@ -2,12 +2,12 @@
 
 use tokio::time::sleep;
 use weft_sdk::{ErrorCode, Event, GroupSettings, Retention, StartAt};
-use weft_sim::plan::Fault;
+use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::kafka::transactions::client::{Producer, Protocol};
 use weft_sim::workload::queries::{create_topic, eventually};
 
-use super::{Sites, run};
-use crate::scenarios::ms;
+use super::{Sites, SourceProtocol, plan, run, run_plan};
+use crate::scenarios::{ms, settings};
 
 #[test]
 fn events_after_the_last_cut_are_never_read() {
@@ -150,6 +150,30 @@ fn follows_settings_partitions_and_deletions() {
         assert_eq!(standby.values("deleted").await, ["first"], "a topic's deletion is not copied");
         let protected = standby.client.topics().delete("_weft.mirror.default").await;
         assert_eq!(protected.map_err(|error| error.code()), Err(ErrorCode::FailedPrecondition));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_size_limit_from_kafka_covers_the_records_that_kafka_still_has() {
+    // Without checks, the source exceeds its limit as Kafka does within a segment.
+    let plan = Plan { settings: settings(&[("shards.retention_interval", "1h")]), ..plan(2077, 1, 1) };
+    run_plan(plan, |sites| async move {
+        let sites = Sites { protocol: SourceProtocol::Kafka, ..sites };
+        let limited = Retention { partition_bytes: Some(64 << 10), ..Retention::default() };
+        for topic in ["large", "small"] {
+            create_topic(&sites.source.client, topic, 1, limited).await;
+        }
+        for _ in 0..10 {
+            sites.source.send("large", weft_sdk::event("", vec![7; 20_000])).await?;
+        }
+        sites.switch().await?;
+
+        for (topic, expected) in [("large", 256 << 10), ("small", 64 << 10)] {
+            let copy = sites.standby.client.topics().describe(topic).await?;
+            let limit = copy.topic.unwrap_or_default().retention.unwrap_or_default().partition_bytes();
+            assert!(limit == expected && copy.partitions[0].bytes() <= limit, "topic {topic} has the limit {limit}");
+        }
         Ok(())
     });
 }
