@@ -32,6 +32,8 @@ pub struct BackupReport {
     pub written: u64,
     /// Warnings for the operator about data that the backup omits.
     pub warnings: Vec<String>,
+    /// Whether a warning names something that a restore would lack, or an inconsistency that the caller's role does not explain.
+    pub is_incomplete: bool,
 }
 
 /// The options of a backup.
@@ -72,6 +74,8 @@ pub async fn create(
         progress,
         on_wait,
         cluster: format!("{:016x}", status.cluster_id),
+        successor: status.redirect.map(|redirect| format!("{:016x}", redirect.cluster_id)),
+        is_admin: true,
         overtaken: Vec::new(),
         warnings: Vec::new(),
         snapshot_ms: 0,
@@ -81,7 +85,9 @@ pub async fn create(
     lock.release().await;
 
     let mut report = report?;
+    // The alert of a retired cluster tells the operator that backups still run there.
     if options.topics.is_empty()
+        && report.head.successor.is_none()
         && let Err(error) = api::record_backup(client).await
     {
         report
@@ -89,6 +95,7 @@ pub async fn create(
             .push(format!("the cluster has not recorded this backup, so WeftBackupTooOld may fire: {error}"));
     }
     for mirror in status.mirrors.iter().filter(|mirror| mirror.phase() != MirrorPhase::Promoted) {
+        report.is_incomplete = true;
         report.warnings.push(format!(
             "the cluster is a standby, so the backup lacks the groups, delayed events, schedules, handlers and services that \
              mirror {} keeps for its promotion; back up its source, {}",
@@ -105,6 +112,9 @@ struct BackupRun<'a> {
     progress: Progress,
     on_wait: WaitNotice,
     cluster: String,
+    /// See `BackupSummary::successor`.
+    successor: Option<String>,
+    is_admin: bool,
     /// The topic at which each earlier cut failed. These are copied first.
     overtaken: Vec<String>,
     warnings: Vec<String>,
@@ -125,9 +135,16 @@ impl BackupRun<'_> {
             None => self.copy(None, None).await?,
         };
 
-        let (head, text) = manifest.write(&id, created_ms, self.snapshot_ms, &self.cluster);
+        let (head, text) = manifest.write(&id, created_ms, self.snapshot_ms, &self.cluster, self.successor);
         lock.while_held(self.location.finish(&id, text)).await?;
-        Ok(BackupReport { head, written: self.written, warnings: self.warnings })
+
+        let mut warnings = self.warnings;
+        warnings.extend(head.retirement_warning());
+        let is_incomplete = !warnings.is_empty();
+        if !self.is_admin {
+            warnings.insert(0, format!("{NOT_CONSISTENT}: that requires the admin role"));
+        }
+        Ok(BackupReport { head, written: self.written, warnings, is_incomplete })
     }
 
     /// Returns `None` if the backup has to do without a cut.
@@ -139,7 +156,8 @@ impl BackupRun<'_> {
                     if topics > 0
                         && matches!(error.code(), ErrorCode::PermissionDenied | ErrorCode::Unauthenticated) =>
                 {
-                    break "that requires the admin role".to_owned();
+                    self.is_admin = false;
+                    return Ok(None);
                 }
                 hold => hold?,
             };

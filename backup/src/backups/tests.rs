@@ -46,7 +46,7 @@ async fn back_up(location: &BackupLocation, directory: &Path, id: &str) -> Vec<P
         partitions: vec![partition],
         ..Topic::default()
     };
-    let (_, text) = Manifest { topics: vec![topic], cluster: None }.write(id, 5, 5, CLUSTER);
+    let (_, text) = Manifest { topics: vec![topic], cluster: None }.write(id, 5, 5, CLUSTER, None);
     location.finish(id, text).await.expect("written");
     paths
 }

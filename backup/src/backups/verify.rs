@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::callbacks::Progress;
 use crate::concurrent::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
-use crate::format::manifest::{Manifest, Topic};
+use crate::format::manifest::{BackupSummary, Manifest, Topic};
 use crate::format::object::Object;
 use crate::store::location::BackupLocation;
 use crate::store::paths;
@@ -36,7 +36,7 @@ pub struct VerifyReport {
     pub objects: usize,
     /// The corrupt manifests, then the corrupt or missing objects in order of their paths.
     pub damaged: Vec<CorruptObject>,
-    /// Warnings about events that a backup lacks because the cluster had lost them.
+    /// Warnings about events that a backup lacks because the cluster had lost them, or had been replaced.
     pub warnings: Vec<String>,
 }
 
@@ -76,23 +76,25 @@ pub async fn verify(
         for topic in &manifest.topics {
             objects.add(topic, &paths::topic(&head.cluster, topic.id), &id);
         }
-        verified.warnings.extend(describe_losses(&id, &manifest));
+        verified.warnings.extend(describe_losses(&head, &manifest));
     }
     verified.objects = objects.0.len();
     verified.damaged.extend(objects.damaged(location, &progress).await?);
     Ok(verified)
 }
 
-/// Returns a warning for each range of events that a backup lacks because the cluster had lost them.
+/// Returns a warning for each range of events that a backup lacks because the cluster had lost them, and if it had been replaced.
 ///
 /// # Errors
 /// The backup's manifest cannot be read.
 pub async fn loss_warnings(location: &BackupLocation, backup: &str) -> Result<Vec<String>, Error> {
-    Ok(describe_losses(backup, &location.manifest(backup).await?.1))
+    let (head, manifest) = location.manifest(backup).await?;
+    Ok(describe_losses(&head, &manifest))
 }
 
-fn describe_losses(backup: &str, manifest: &Manifest) -> Vec<String> {
-    manifest.topics.iter().flat_map(Topic::losses).map(|loss| format!("backup {backup} lacks {loss}")).collect()
+fn describe_losses(head: &BackupSummary, manifest: &Manifest) -> Vec<String> {
+    let losses = manifest.topics.iter().flat_map(Topic::losses).map(|loss| format!("backup {} lacks {loss}", head.id));
+    losses.chain(head.retirement_warning()).collect()
 }
 
 /// The objects to check. One that several backups share is read once.

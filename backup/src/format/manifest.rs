@@ -46,6 +46,9 @@ pub struct BackupSummary {
     /// Whether it lacks events of which the cluster had no intact copy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_losses: bool,
+    /// The ID of the cluster that had taken over from the source, in hex. The backup lacks everything since that switch or fence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
     /// The SHA-256 of the manifest's second line.
     pub(crate) sha256: String,
 }
@@ -248,7 +251,14 @@ impl Cluster {
 
 impl Manifest {
     /// Returns the summary and the encoded manifest.
-    pub(crate) fn write(&self, id: &str, created_ms: u64, snapshot_ms: u64, cluster: &str) -> (BackupSummary, Vec<u8>) {
+    pub(crate) fn write(
+        &self,
+        id: &str,
+        created_ms: u64,
+        snapshot_ms: u64,
+        cluster: &str,
+        successor: Option<String>,
+    ) -> (BackupSummary, Vec<u8>) {
         let body = serde_json::to_string(self).expect("it has a JSON form");
         let objects = || self.topics.iter().flat_map(Topic::objects).map(|(_, object)| object);
         let head = BackupSummary {
@@ -262,6 +272,7 @@ impl Manifest {
             events: objects().map(Object::events).sum(),
             bytes: objects().map(|object| object.bytes).sum(),
             has_losses: self.topics.iter().any(|topic| !topic.losses().is_empty()),
+            successor,
             sha256: sha256(body.as_bytes()),
         };
         let line = serde_json::to_string(&head).expect("it has a JSON form");
@@ -298,6 +309,15 @@ impl Manifest {
 }
 
 impl BackupSummary {
+    /// Returns a warning if the cluster had been replaced before the backup.
+    pub fn retirement_warning(&self) -> Option<String> {
+        let BackupSummary { id, cluster, successor, .. } = self;
+        let successor = successor.as_ref()?;
+        Some(format!(
+            "backup {id} is of the retired cluster {cluster}, and can lack everything since cluster {successor} took over"
+        ))
+    }
+
     /// Reads the first line of a manifest.
     ///
     /// # Errors
@@ -350,7 +370,7 @@ mod tests {
 
     #[test]
     fn manifest_round_trips_and_detects_corruption() {
-        let (head, text) = manifest().write("b1", 5, 6, "c0ffee");
+        let (head, text) = manifest().write("b1", 5, 6, "c0ffee", None);
         assert_eq!((head.topics, head.events, head.bytes), (1, 22, 300));
         let first = text.iter().position(|byte| *byte == b'\n').expect("two lines");
         assert!((first as u64) < HEAD_BYTES_MAX);
@@ -387,7 +407,7 @@ mod tests {
             let roles = vec![write(&Role { methods, ..Role::default() })];
             let services = vec![write(&Service { policies, ..Service::default() })];
             let cluster = Some(Cluster { roles, services, ..Cluster::default() });
-            Manifest { cluster, ..manifest() }.write("b1", 5, 6, "c0ffee").0.format
+            Manifest { cluster, ..manifest() }.write("b1", 5, 6, "c0ffee", None).0.format
         };
         assert_eq!(format(Vec::new(), Vec::new()), 1);
         assert_eq!(format(vec!["Get".into()], Vec::new()), 2);
@@ -395,14 +415,14 @@ mod tests {
 
         let roles = vec![write(&Role { trial: true, ..Role::default() })];
         let cluster = Some(Cluster { roles, ..Cluster::default() });
-        assert_eq!(Manifest { cluster, ..manifest() }.write("b1", 5, 6, "c0ffee").0.format, 4);
+        assert_eq!(Manifest { cluster, ..manifest() }.write("b1", 5, 6, "c0ffee", None).0.format, 4);
     }
 
     #[test]
     fn an_object_with_gaps_raises_the_format() {
         let mut manifest = manifest();
         manifest.topics[0].partitions[0].objects[0].missing = 4;
-        let (head, text) = manifest.write("b1", 5, 6, "c0ffee");
+        let (head, text) = manifest.write("b1", 5, 6, "c0ffee", None);
         assert_eq!((head.format, head.events), (3, 18));
         assert_eq!(String::from_utf8_lossy(&text).matches(r#""missing":"#).count(), 1);
     }
@@ -410,10 +430,10 @@ mod tests {
     #[test]
     fn losses_are_optional_and_have_a_fixed_form() {
         let mut manifest = manifest();
-        assert!(!String::from_utf8_lossy(&manifest.write("b1", 5, 5, "c0ffee").1).contains("los"));
+        assert!(!String::from_utf8_lossy(&manifest.write("b1", 5, 5, "c0ffee", None).1).contains("los"));
         manifest.topics[0].partitions[1].lost.insert(1, 3);
         manifest.topics[0].partitions[1].lost_tickets.insert(7, 8);
-        let (head, text) = manifest.write("b1", 5, 5, "c0ffee");
+        let (head, text) = manifest.write("b1", 5, 5, "c0ffee", None);
         let json = String::from_utf8_lossy(&text);
         assert!(json.contains(r#""has_losses":true"#) && json.contains(r#""lost":{"1":3},"lost_tickets":{"7":8}"#));
         assert_eq!(head.format, 1);

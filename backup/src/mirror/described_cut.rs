@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
 use weft_common::call_topics::CHECKPOINTS_PREFIX;
-use weft_proto::v1::{self, WriteMode};
+use weft_proto::v1::{self, ClusterRedirect};
 use weft_sdk::Client;
 
 use super::checkpoint::{PartitionCheckpoint, TopicCheckpoint};
@@ -40,8 +40,8 @@ pub(super) struct Definitions {
     /// The IDs of the checkpoint topics of the cluster's own mirrors, which `topics` omits.
     checkpoint_topics: Vec<u32>,
     pub(super) cluster: Cluster,
-    /// Whether the cluster has become the standby of the one that it redirects its clients to.
-    pub(super) is_reversed: bool,
+    /// Set if another cluster has taken over.
+    pub(super) redirect: Option<ClusterRedirect>,
 }
 
 pub(super) struct TopicAtCut {
@@ -95,9 +95,8 @@ impl Definitions {
         let all = client.in_namespace("*").topics().list().await?;
         let checkpoint_topics =
             all.iter().filter(|it| it.name.starts_with(CHECKPOINTS_PREFIX)).map(|it| it.id).collect();
-        let status = client.cluster().status().await?;
-        let is_reversed = status.redirect.is_some() && status.write_mode() == WriteMode::Unspecified;
-        Ok(Definitions { registry_index, read_at: Instant::now(), topics, checkpoint_topics, cluster, is_reversed })
+        let redirect = client.cluster().status().await?.redirect;
+        Ok(Definitions { registry_index, read_at: Instant::now(), topics, checkpoint_topics, cluster, redirect })
     }
 }
 

@@ -161,11 +161,13 @@ impl WeftSource {
         }
         // The standby is changed only once the definitions match the cut, because stale ones would set current copies aside.
         let DescribedCut { cut, definitions, mut topics } = DescribedCut::new(&self.client, cut, known).await?;
-        if definitions.is_reversed {
-            return Err(Error::Refused(
-                "the source has become a standby after a switch, so it has no groups; mirror the cluster that has taken over"
-                    .into(),
-            ));
+        // A cut of a retired source would look current, although the source receives nothing.
+        if let Some(redirect) = &definitions.redirect {
+            return Err(Error::Refused(format!(
+                "the source is retired; mirror cluster {:016x} at {}, which has taken over",
+                redirect.cluster_id,
+                redirect.client_addresses.join(",")
+            )));
         }
 
         if self.is_stopped {

@@ -27,11 +27,19 @@ pub struct Failure {
     pub lines: Box<[String]>,
     /// Set if the reader of stdout has closed the pipe. The command then exits successfully and prints nothing.
     quiet: bool,
+    exit_status: u8,
 }
 
 impl Failure {
     fn new(code: &str, retry: &str, message: impl Into<String>) -> Failure {
-        Failure { code: code.into(), message: message.into(), retry: retry.into(), lines: Box::default(), quiet: false }
+        Failure {
+            code: code.into(),
+            message: message.into(),
+            retry: retry.into(),
+            lines: Box::default(),
+            quiet: false,
+            exit_status: 1,
+        }
     }
 
     /// The command's arguments or input are invalid.
@@ -42,6 +50,11 @@ impl Failure {
     /// The command is valid, but cannot succeed in the current state.
     pub fn failed(message: impl Into<String>) -> Failure {
         Failure::new("FAILED_PRECONDITION", "NEVER", message)
+    }
+
+    /// The command has produced a result that lacks something. It exits with status 3.
+    pub fn incomplete(message: impl Into<String>) -> Failure {
+        Failure { exit_status: 3, ..Failure::failed(message) }
     }
 
     /// The requested object does not exist.
@@ -192,7 +205,7 @@ impl Failure {
                 report_error(format_args!("weft: {}", line.split_whitespace().collect::<Vec<_>>().join(" ")));
             }
         }
-        ExitCode::FAILURE
+        ExitCode::from(self.exit_status)
     }
 }
 

@@ -112,15 +112,17 @@ fn head_json(head: &BackupSummary) -> Value {
     json!({
         "id": head.id, "created_ms": head.created_ms, "version": head.version, "cluster": head.cluster,
         "topics": head.topics, "events": head.events, "bytes": head.bytes, "has_losses": head.has_losses,
+        "successor": head.successor,
     })
 }
 
 fn created(created: &BackupReport, output: &mut Output) -> Result<(), Failure> {
-    let BackupReport { head, written, warnings } = created;
+    let BackupReport { head, written, warnings, is_incomplete } = created;
     warn(warnings, output);
     let mut object = head_json(head);
     object["written"] = json!(written);
     object["warnings"] = json!(warnings);
+    object["incomplete"] = json!(is_incomplete);
     let sentence = format!(
         "created backup {}: {}, {}, {} ({} newly written)",
         head.id,
@@ -129,7 +131,12 @@ fn created(created: &BackupReport, output: &mut Output) -> Result<(), Failure> {
         size(head.bytes),
         size(*written)
     );
-    output.print_result(&object, sentence)
+    output.print_result(&object, sentence)?;
+    if *is_incomplete {
+        output.flush()?;
+        return Err(Failure::incomplete(format!("backup {} is incomplete; see its warnings", head.id)));
+    }
+    Ok(())
 }
 
 fn pruned(report: &PruneReport, dry_run: bool, output: &mut Output) -> Result<(), Failure> {
@@ -164,6 +171,7 @@ fn list(heads: &[BackupSummary], output: &mut Output) -> Result<(), Failure> {
             output,
         );
     }
+    warn(&Vec::from_iter(heads.iter().filter_map(BackupSummary::retirement_warning)), output);
     let row = |head: &BackupSummary| {
         let created = format_time(i64::try_from(head.created_ms).unwrap_or(i64::MAX));
         let counts = [head.topics as u64, head.events].map(|count| count.to_string());

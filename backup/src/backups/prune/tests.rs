@@ -30,7 +30,7 @@ async fn back_up(location: &BackupLocation, cluster: &str, day: u64, is_full: bo
         topics: vec![Topic { id: 7, partitions, ..Topic::default() }],
         cluster: is_full.then(Cluster::default),
     };
-    location.finish(&id(day), manifest.write(&id(day), day, day, cluster).1).await.expect("written");
+    location.finish(&id(day), manifest.write(&id(day), day, day, cluster, None).1).await.expect("written");
 }
 
 async fn two_backups() -> (tempfile::TempDir, BackupLocation) {
@@ -67,7 +67,7 @@ async fn keeps_the_newest_backup_without_losses() {
         let partitions = vec![Partition { lost: BTreeMap::from([(0, 1)]), ..Partition::default() }];
         let topics = vec![Topic { id: 7, partitions, ..Topic::default() }];
         let manifest = Manifest { topics, cluster: Some(Cluster::default()) };
-        location.finish(&id(day), manifest.write(&id(day), day, day, "c0ffee").1).await.expect("written");
+        location.finish(&id(day), manifest.write(&id(day), day, day, "c0ffee", None).1).await.expect("written");
     }
     assert_eq!(prune(&location, &KEEP_ONE).await.expect("pruned").deleted, [id(3), id(1)]);
 

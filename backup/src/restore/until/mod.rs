@@ -57,6 +57,7 @@ pub(super) struct LaterBackups {
 
 struct LaterBackup {
     id: String,
+    retirement_warning: Option<String>,
     /// Whether it began after the requested time, and so lacks no event that the cluster still had.
     is_after: bool,
     /// By ID, which a cluster never reuses.
@@ -91,7 +92,12 @@ impl LaterBackups {
             let (_, manifest) = location.manifest(&head.id).await?;
             let saved: BTreeMap<u32, Topic> = manifest.topics.into_iter().map(|topic| (topic.id, topic)).collect();
             let has_all = manifest.cluster.is_some() || topics.iter().all(|topic| saved.contains_key(&topic.id));
-            backups.push(LaterBackup { id: head.id, is_after, topics: saved });
+            backups.push(LaterBackup {
+                retirement_warning: head.retirement_warning(),
+                id: head.id,
+                is_after,
+                topics: saved,
+            });
             if is_after && has_all {
                 break;
             }
@@ -134,7 +140,7 @@ impl LaterBackups {
         location: &BackupLocation,
         topics: impl Iterator<Item = &mut Topic>,
     ) -> Result<Vec<String>, Error> {
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(self.backups.last().and_then(|last| last.retirement_warning.clone()));
         for topic in topics {
             let mut shortfalls = self.extend(location, topic).await?;
             shortfalls.extend(self.later_definitions(topic));

@@ -17,7 +17,8 @@ const LOCATIONS: &str = "A backup location is a directory or s3://BUCKET/PREFIX.
 pub enum Backup {
     /// Back up the cluster or selected topics.
     ///
-    /// Backups are incremental: data that is already at the location is not written again.
+    /// Backups are incremental: data that is already at the location is not written again. Exits with status 3 if the backup
+    /// was written but is incomplete, as with lost events, or if the cluster is a standby or has been replaced by one.
     #[command(after_help = format!("{LOCATIONS}
 
 Examples:

@@ -5,12 +5,14 @@ mod until;
 
 use std::sync::Arc;
 
+use tokio::time::sleep;
 use weft_backup::{BackupLocation, Error, RestoreOptions, RestoreReport};
 use weft_proto::v1::ConfigureTopicRequest;
 use weft_sdk::{Client, ErrorCode};
 
-use super::{Sites, SourceProtocol, now_ms, plan, run, run_plan};
+use super::{Sites, SourceProtocol, now_ms, plan, run, run_plan, spawn_mirror};
 use crate::backups::back_up;
+use crate::scenarios::ms;
 
 async fn restore(client: &Client, location: &BackupLocation, options: &RestoreOptions) -> Result<RestoreReport, Error> {
     Box::pin(weft_backup::restore(client, location, options, Arc::new(|_| ()))).await
@@ -40,11 +42,40 @@ fn a_backup_of_a_standby_warns_until_its_promotion() {
         let location = BackupLocation::in_memory();
         sites.source.client.topics().create("orders", 1).await?;
         sites.copy().await;
-        let warnings = back_up(&sites.standby.client, &location).await?.warnings;
-        assert!(warnings.concat().contains("lacks the groups"), "{warnings:?}");
+        let report = back_up(&sites.standby.client, &location).await?;
+        assert!(report.is_incomplete && report.warnings.concat().contains("lacks the groups"), "{report:?}");
 
         sites.switch().await?;
-        assert_eq!(back_up(&sites.standby.client, &location).await?.warnings, [""; 0]);
+        let report = back_up(&sites.standby.client, &location).await?;
+        assert!(!report.is_incomplete && report.warnings.is_empty(), "{report:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn copies_of_a_retired_cluster_do_not_look_current() {
+    run_plan(plan(2101, 1, 2), |sites| async move {
+        let (retired, other) = (&sites.source.client, &sites.others[0]);
+        let location = BackupLocation::in_memory();
+        retired.topics().create("orders", 1).await?;
+        sites.source.publish("orders", "first").await?;
+        let second_mirror = spawn_mirror(other.client.clone(), sites.weft_source());
+        sites.switch().await?;
+        let successor = format!("{:016x}", sites.standby.client.cluster().status().await?.cluster_id);
+
+        sleep(ms(10_000)).await;
+        let mirror = other.client.cluster().status().await?.mirrors.remove(0);
+        assert!(mirror.lag_ms > 9_000 && mirror.problem.contains(&successor), "{mirror:?}");
+        second_mirror.abort();
+
+        let report = back_up(retired, &location).await?;
+        assert!(report.is_incomplete && report.head.successor.as_ref() == Some(&successor), "{report:?}");
+        assert_eq!(retired.cluster().status().await?.last_backup_ms, 0);
+        let copy = RestoreOptions { prefix: "old.".into(), ..RestoreOptions::default() };
+        let error = restore(&other.client, &location, &copy).await.expect_err("it is stale");
+        assert!(error.to_string().contains(&successor), "{error}");
+        restore(&other.client, &location, &RestoreOptions { backup: Some(report.head.id), ..copy }).await?;
+        assert_eq!(other.values("old.orders").await, ["first"]);
         Ok(())
     });
 }
