@@ -41,7 +41,7 @@ pub struct BackupReport {
 pub struct BackupOptions {
     /// The topics to back up, in the client's namespace. If empty, the whole cluster is backed up.
     pub topics: Vec<String>,
-    /// Omits the hashes of tokens and other credentials.
+    /// Omits tokens, users, durable calls and the URLs of webhooks.
     pub no_credentials: bool,
 }
 
@@ -188,6 +188,10 @@ impl BackupRun<'_> {
         let mut described = definitions::topics(self.client, topics, cut.is_some(), &mut self.warnings).await?;
         if let Some(mut cut) = cut {
             described.iter_mut().try_for_each(|snapshot| cut.rewind(snapshot))?;
+        }
+        if *no_credentials {
+            described.retain(|snapshot| !snapshot.topic.holds_credentials());
+            described.iter_mut().try_for_each(|snapshot| snapshot.topic.redact_webhooks())?;
         }
         self.snapshot_ms = unix_ms(SystemTime::now());
 

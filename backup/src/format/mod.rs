@@ -4,4 +4,5 @@ pub(crate) mod credentials;
 pub(crate) mod manifest;
 pub(crate) mod message;
 pub(crate) mod object;
+pub(crate) mod secrets;
 pub(crate) mod users;

@@ -14,6 +14,7 @@ use crate::concurrent::{commit_all, try_all};
 use crate::error::Error;
 use crate::format::manifest::{Cluster, Group};
 use crate::format::message::{Named, read};
+use crate::format::secrets::is_redacted;
 use crate::restore::RestoreReport;
 
 /// Maximum number of offset ranges in one settle request.
@@ -168,23 +169,24 @@ async fn place_group(
 
 /// Binds the handlers of all topics, and adds the rejections to `report`.
 ///
-/// A handler with secrets stays unbound, because it would reject unsigned events until they are dead-lettered. That is only a
-/// warning, because a rejection would block the promotion of a standby.
+/// A handler with secrets stays unbound, because it would reject unsigned events until they are dead-lettered. So does a
+/// webhook whose URL is redacted. That is only a warning, because a rejection would block the promotion of a standby.
 pub(crate) async fn handlers(targets: &[TopicRestore], report: &mut RestoreReport) -> Result<(), Error> {
     let mut bindings = Vec::new();
     for target in targets {
         for handler in target.source.groups.iter().filter_map(|group| group.handler.as_ref()) {
             let handler: v1::Handler = message(handler)?;
-            if handler.secret_count == 0 {
+            if handler.secret_count == 0 && !is_redacted(&handler) {
                 bindings.push(bind(target, handler));
                 continue;
             }
             report.warnings.push(format!(
                 "the handler of group {} of topic {} was not restored, because its secrets are not copied; bind {} with \
-                 `weft handler bind --secret-file`{}",
+                 `weft handler bind{}`{}",
                 handler.group,
                 target.full_name(),
                 weft_batch::handler_name(&redact_webhook(&handler.service), &handler.method),
+                if handler.secret_count > 0 { " --secret-file" } else { "" },
                 if handler.structured { " and `--structured`" } else { "" },
             ));
         }

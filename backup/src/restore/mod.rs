@@ -61,7 +61,7 @@ pub struct RestoreOptions {
     pub no_verify: bool,
     /// Topics get no retention policy, so events that have become too old since the backup are not deleted.
     pub no_retention: bool,
-    /// Omits the backup's tokens and other credentials.
+    /// Omits the backup's tokens, users, durable calls and the URLs of webhooks.
     pub no_credentials: bool,
     /// Leaves handlers, schedules and queued calls paused. Has no effect on copies, which get none of them.
     pub paused: bool,

@@ -54,6 +54,10 @@ impl Selection {
         let topics = without(topics, client.namespace(), &options.exclude, &backup)?;
         let mut topics = by_target_name(wanted(topics, client.namespace(), &options.topics, &backup)?, options)?;
         warnings.extend(omit_audit_topic(&mut topics, &status.audit_topic, options)?);
+        if options.no_credentials {
+            topics.retain(|_, topic| !topic.holds_credentials());
+            topics.values_mut().try_for_each(Topic::redact_webhooks)?;
+        }
         if let Some(later) = later {
             warnings.extend(later.add_events(location, topics.values_mut()).await?);
         }

@@ -32,7 +32,8 @@ Examples:
         /// Back up only this topic, without roles, grants and services. Repeatable. Default: the whole cluster.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
-        /// Omit credentials, such as the hashes of tokens. After a restore, clients then need new ones.
+        /// Omit everything that can hold a secret: tokens, users, idempotency keys, queued calls and the URLs of webhooks. After a
+        /// restore, clients then need new credentials, and webhooks must be bound again.
         #[arg(long)]
         no_credentials: bool,
     },
@@ -129,7 +130,7 @@ Examples:
         /// become too old since the backup.
         #[arg(long, conflicts_with = "append")]
         no_retention: bool,
-        /// Do not restore credentials, such as tokens. Queued calls that were submitted with a token then fail.
+        /// Do not restore tokens, users, idempotency keys, queued calls or webhooks.
         #[arg(long)]
         no_credentials: bool,
     },

@@ -1,8 +1,10 @@
 //! A restore or a promotion that starts with handlers, schedules and queued calls paused.
 
+use std::sync::Arc;
+
 use tokio::time::sleep;
 use weft_backup::mirror::{self, PromoteOptions};
-use weft_backup::{BackupLocation, PausedWork, RestoreOptions};
+use weft_backup::{BackupLocation, BackupOptions, PausedWork, RestoreOptions};
 use weft_proto::v1::Schedule;
 use weft_proto::v1::schedule::When;
 use weft_sdk::calls::CallState;
@@ -110,4 +112,25 @@ fn a_paused_promotion_runs_nothing_until_it_is_resumed() {
         let report = mirror::promote(&sites.standby.client, NAME, options).await?;
         check(&sites, &call, &report.paused).await
     });
+}
+
+#[test]
+fn either_command_can_omit_the_calls_that_hold_credentials() {
+    for (in_backup, in_restore) in [(true, false), (false, true)] {
+        run(2102, 1, move |sites| async move {
+            prepare(&sites).await?;
+            let location = BackupLocation::in_memory();
+            let options = BackupOptions { no_credentials: in_backup, ..BackupOptions::default() };
+            let source = &sites.source.client;
+            Box::pin(weft_backup::create(source, &location, &options, Arc::new(|_| ()), Arc::new(|_| ()))).await?;
+
+            let options = RestoreOptions { no_credentials: in_restore, ..RestoreOptions::default() };
+            let report = restore(&sites.standby.client, &location, &options).await?;
+            assert_eq!((report.topics, report.refused), (1, Vec::new()));
+            service::register(&sites.standby.shared).await;
+            sleep(ms(5_000)).await;
+            assert_eq!(service::runs(&sites.source.shared, 1), 0);
+            Ok(())
+        });
+    }
 }
