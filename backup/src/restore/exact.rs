@@ -81,7 +81,6 @@ pub(super) async fn copy(
     while let Some(copied) = copies.try_next().await? {
         total.events += copied.events;
         total.before += copied.before;
-        total.oldest_ms = total.oldest_ms.into_iter().chain(copied.oldest_ms).min();
     }
     Ok(total)
 }
@@ -139,7 +138,6 @@ impl PartitionRestore<'_> {
                     copied.before += u64::from(batch.count());
                     continue;
                 }
-                copied.oldest_ms.get_or_insert(batch.header().log_time_ms);
                 if let Some(full) = chunker.push(batch) {
                     self.send_events(start, full).await?;
                 }

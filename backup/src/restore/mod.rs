@@ -10,6 +10,7 @@ pub(crate) mod kafka_groups;
 pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod positions;
+mod retention;
 mod revocations;
 mod schedules;
 mod selection;
@@ -61,6 +62,8 @@ pub struct RestoreOptions {
     pub no_verify: bool,
     /// Topics get no retention policy, so events that have become too old since the backup are not deleted.
     pub no_retention: bool,
+    /// Topics get their retention policy even if it deletes restored events, and even if they are copies.
+    pub apply_retention: bool,
     /// Omits the backup's tokens, users, durable calls and the URLs of webhooks.
     pub no_credentials: bool,
     /// Leaves handlers, schedules and queued calls paused. Has no effect on copies, which get none of them.
@@ -100,7 +103,8 @@ pub struct RestoreReport {
 /// restore resumes when it is repeated, and stores no event twice.
 ///
 /// # Errors
-/// `Refused` if an existing topic has a different layout or foreign events, and `Damaged` if an object is missing or
+/// `Refused` if an existing topic has a different layout or foreign events, or if retention would delete restored
+/// events, and `Damaged` if an object is missing or
 /// corrupt. Errors of the cluster and the location are passed on.
 pub async fn restore(
     client: &Client,
@@ -111,6 +115,9 @@ pub async fn restore(
     let plan = RestorePlan::make(client, location, options).await?;
     if !options.no_verify {
         plan.verify(location, &progress).await?;
+    }
+    if !options.apply_retention {
+        retention::check_none_expired(&plan.targets, location, now_ms()).await?;
     }
     let mut restored = RestoreReport {
         backup: plan.backup.clone(),
@@ -141,7 +148,6 @@ pub async fn restore(
     while let Some((target, copied)) = copies.try_next().await? {
         restored.events += copied.events;
         restored.before += copied.before;
-        restored.warnings.extend(expiry_warning(target, copied.oldest_ms));
         if copied.replaced > 0 {
             restored.warnings.push(format!(
                 "topic {} had records that are not legal events ({}); each was replaced by an event whose data is \
@@ -217,8 +223,6 @@ struct CopyStats {
     before: u64,
     /// Records that this attempt replaced, because they are not legal events.
     replaced: u64,
-    /// The earliest log time among the events that kept theirs, as Unix time in milliseconds.
-    oldest_ms: Option<i64>,
 }
 
 /// Whether retention or compaction had removed events from a partition.
@@ -229,19 +233,6 @@ fn has_gaps(partition: &Partition) -> bool {
         .iter()
         .all(|object| std::mem::replace(&mut next, object.end) == object.first && object.missing == 0);
     !dense || partition.start.is_some_and(|start| start > 0) || partition.objects.is_empty() && partition.end > 0
-}
-
-/// Warns if retention is about to delete events that were just restored.
-fn expiry_warning(target: &TopicRestore, oldest_ms: Option<i64>) -> Option<String> {
-    let limit_ms = target.settings.retention?.age_ms();
-    let age_ms = u64::try_from(now_ms().saturating_sub(oldest_ms?)).ok()?;
-    (limit_ms > 0 && age_ms >= limit_ms).then(|| {
-        format!(
-            "topic {} has events older than its retention age, and they will be deleted; to keep them, delete the topic \
-             and restore it with --no-retention",
-            target.full_name()
-        )
-    })
 }
 
 fn now_ms() -> i64 {

@@ -8,7 +8,7 @@ use weft_sdk::{Client, ErrorCode, TopicDescription};
 use super::pause::{self, PausedWork};
 use super::revocations::add_later_revocations;
 use super::selection::Selection;
-use super::{RestoreOptions, events, exact};
+use super::{RestoreOptions, events, exact, retention};
 use crate::backups::verify::{CorruptObject, Objects};
 use crate::callbacks::Progress;
 use crate::concurrent::try_all;
@@ -116,7 +116,7 @@ impl RestorePlan {
         for ((namespace, name), source) in topics {
             let directory = paths::topic(&head.cluster, source.id);
             let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
-            settings.retention = settings.retention.filter(|_| !options.no_retention);
+            settings.retention = retention::policy(settings.retention, options);
             // Events can be larger than a lowered limit, so that is restored after them.
             settings.event_bytes_max = settings.event_bytes_max.max(settings.event_bytes_peak);
             let source_id = source_id(&identity, &directory);

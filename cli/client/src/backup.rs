@@ -60,6 +60,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             append,
             no_verify,
             no_retention,
+            apply_retention,
             no_credentials,
         } => {
             if name.is_some() && topics.len() > 1 {
@@ -78,6 +79,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 append,
                 no_verify,
                 no_retention,
+                apply_retention,
                 no_credentials,
                 paused,
             };

@@ -223,7 +223,8 @@ async fn restore_queue(cluster: &Cluster) -> Result<()> {
         client.groups().skip("queue", &group, &[(0, first, first + 99)]).await?;
     }
     BackupCommand::start(&nodes, &["backup", "create", "--to", location, "--topic", "queue"])?.json()?;
-    BackupCommand::start(&nodes, &["backup", "restore", "--from", location, "--prefix", "again."])?.json()?;
+    let copy = ["backup", "restore", "--from", location, "--prefix", "again.", "--apply-retention"];
+    BackupCommand::start(&nodes, &copy)?.json()?;
     let partitions = client.topics().describe("again.queue").await?.partitions;
     let held: Vec<_> = partitions.iter().map(|partition| (partition.start_offset, partition.end_offset)).collect();
     ensure!(

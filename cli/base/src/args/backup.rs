@@ -130,6 +130,10 @@ Examples:
         /// become too old since the backup.
         #[arg(long, conflicts_with = "append")]
         no_retention: bool,
+        /// Restore retention policies even if they delete restored events at once. Default: such a restore fails, and copies
+        /// get no limits of age, size or acks.
+        #[arg(long, conflicts_with_all = ["append", "no_retention"])]
+        apply_retention: bool,
         /// Do not restore tokens, users, idempotency keys, queued calls or webhooks.
         #[arg(long)]
         no_credentials: bool,

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use tokio::time::sleep;
 use weft_backup::{BackupLocation, Error, RestoreOptions, RestoreReport};
 use weft_proto::v1::ConfigureTopicRequest;
-use weft_sdk::{Client, ErrorCode};
+use weft_sdk::{Client, ErrorCode, Retention};
+use weft_sim::workload::queries::create_topic;
 
 use super::{Sites, SourceProtocol, now_ms, plan, run, run_plan, spawn_mirror};
 use crate::backups::back_up;
@@ -125,6 +126,36 @@ fn records_above_the_limit_survive_a_migration_from_kafka_and_a_restore() {
         restore(&replacement.client, &location, &RestoreOptions::default()).await?;
         assert_eq!(replacement.values("documents").await, [large.as_str()]);
         assert_eq!(publish(replacement).await.map(drop).map_err(|error| error.code()), Err(ErrorCode::TooLarge));
+        Ok(())
+    });
+}
+
+#[test]
+fn retention_deletes_restored_events_only_if_the_operator_chooses_that() {
+    run(2103, 1, |sites| async move {
+        let (source, target) = (&sites.source, &sites.standby);
+        let location = BackupLocation::in_memory();
+        let retention = Retention { age_ms: Some(5_000), compacted: Some(true), ..Retention::default() };
+        create_topic(&source.client, "logs", 1, retention).await;
+        source.publish("logs", "old").await?;
+        back_up(&source.client, &location).await?;
+        sleep(ms(6_000)).await;
+
+        let error = restore(&target.client, &location, &RestoreOptions::default()).await.expect_err("it has expired");
+        assert!(error.to_string().contains("--no-retention"), "{error}");
+        assert_eq!(target.client.topics().list().await?, []);
+
+        for options in [
+            RestoreOptions { apply_retention: true, ..RestoreOptions::default() },
+            RestoreOptions { prefix: "copy.".into(), ..RestoreOptions::default() },
+        ] {
+            restore(&target.client, &location, &options).await?;
+        }
+        sleep(ms(3_000)).await;
+        assert_eq!(target.values("logs").await, [""; 0]);
+        assert_eq!(target.values("copy.logs").await, ["old"]);
+        let copy = target.client.topics().describe("copy.logs").await?.topic.unwrap_or_default();
+        assert!(copy.retention.unwrap_or_default().compacted());
         Ok(())
     });
 }

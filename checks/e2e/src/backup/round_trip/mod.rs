@@ -185,8 +185,8 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
             site.client.topics().create("earlier", 1).await?;
             site.client.topics().delete("earlier").await?;
         }
-        let flags: &[&str] = if args.frame.how.is_some() { &["--no-retention"] } else { &[] };
-        let command = [&["backup", "restore", "--from", location], flags].concat();
+        let retention = if args.frame.how.is_some() { "--no-retention" } else { "--apply-retention" };
+        let command = ["backup", "restore", "--from", location, retention];
         site.json(&command)?;
         compare(&expected, &observe::facts(&site).await?).context("after the restore")?;
 
