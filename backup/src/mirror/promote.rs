@@ -39,7 +39,7 @@ pub struct PromoteOptions {
     pub force: bool,
     /// Promotes the newest cut even if it is partial. The topics that it lacks keep all copied events, and their older groups.
     pub partial: bool,
-    /// Has the mirror's process make the source read-only as soon as it can be reached.
+    /// Has the mirror's process make a Weft source read-only as soon as it can be reached.
     pub fence: bool,
     /// Leaves handlers, schedules and queued calls paused.
     pub paused: bool,
@@ -101,12 +101,16 @@ pub async fn promote(target: &Client, name: &str, options: PromoteOptions) -> Re
         (false, false) => MirrorPromotion::LastCut,
     };
     let mirror = MirrorHandle::new(target, name);
-    if options.fence && mirror.status().await?.is_some_and(|status| !status.source.starts_with(IDENTITY_PREFIX)) {
-        return Err(Error::Refused(
-            "only a Weft source can be fenced; revoke write access in Kafka, and promote without --fence".into(),
-        ));
+    let status = mirror.status().await?.unwrap_or_default();
+    let is_weft = status.source.starts_with(IDENTITY_PREFIX);
+    // An interrupted switch has sealed its source, and a fence would keep that from becoming a standby.
+    let is_sealed = (status.phase(), status.promotion()) == (MirrorPhase::Promoting, MirrorPromotion::Planned);
+    let fence = options.fence && is_weft && !is_sealed;
+
+    let mut report = Box::pin(complete(&mirror, promotion, PromoteOptions { fence, ..options }, false)).await?;
+    if options.fence && !is_weft {
+        report.warnings.push("nothing was fenced, because the source is Kafka; revoke write access there".into());
     }
-    let report = Box::pin(complete(&mirror, promotion, options, false)).await?;
     rejoin::release_writes(&mirror).await?;
     Ok(report)
 }
@@ -145,7 +149,7 @@ pub(super) async fn complete(
         };
         if attempts == ATTEMPTS_MAX {
             return Err(Error::Refused(format!(
-                "the promotion is incomplete: {cause}; fix that, and run `weft mirror promote`"
+                "the promotion is incomplete: {cause}; fix that, and run `weft mirror promote` with --takeover or --rehearsal"
             )));
         }
     };

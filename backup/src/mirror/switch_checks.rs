@@ -106,8 +106,8 @@ pub(super) async fn check_is_repetition(
             "mirror {name} was already promoted, and {difference}; nothing was copied, so pass another --name for a new switch"
         ))),
         Err(error) => Err(Error::Refused(format!(
-            "mirror {name} was already promoted, and cannot be compared with the source: {error}; `weft mirror promote` \
-             completes an interrupted promotion without the source"
+            "mirror {name} was already promoted, and cannot be compared with the source: {error}; `weft mirror promote \
+             --takeover` completes an interrupted promotion without the source"
         ))),
     }
 }

@@ -73,7 +73,7 @@ pub struct RestoreOptions {
 impl RestoreOptions {
     /// Returns whether topics are restored under a new name or namespace. Such copies get no handlers or schedules,
     /// which would duplicate the work of the originals'.
-    fn is_copy(&self) -> bool {
+    pub fn is_copy(&self) -> bool {
         self.name.is_some() || !self.prefix.is_empty() || self.into.is_some()
     }
 }

@@ -62,7 +62,7 @@ async fn back_up_and_restore(mib: u32) -> Result<Vec<Figure>> {
     waits_for("a new cluster");
     let new = Cluster::start(3).await?;
     // Verification was measured separately above.
-    let (restored, restore) = timed(&new, &["restore", "--from", location, "--no-verify"])?;
+    let (restored, restore) = timed(&new, &["restore", "--from", location, "--no-verify", "--takeover"])?;
     ensure!(restored["events"] == count, "published {count} events, but the restore reported {restored}");
     let bytes = created["bytes"].as_f64().context("the size of the backup")?;
     let figure = |(name, seconds): (&str, f64)| {
@@ -86,7 +86,7 @@ async fn restore_topics(count: u32) -> Result<Figure> {
     drop(old);
 
     waits_for("a new cluster");
-    let (restored, seconds) = timed(&Cluster::start(3).await?, &["restore", "--from", location])?;
+    let (restored, seconds) = timed(&Cluster::start(3).await?, &["restore", "--from", location, "--takeover"])?;
     ensure!(restored["topics"] == count, "created {count} topics, but the restore reported {restored}");
     let mut figure = Figure::new(format!("restore {count} topics"));
     figure.set("seconds", seconds);

@@ -29,6 +29,7 @@ mod scenario;
 mod sdk_program;
 mod standby;
 mod stored;
+mod takeover;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::facts::{Facts, json_values, require_all};
 use crate::kafka;
 use crate::node::Node;
+use crate::takeover::take_over;
 
 /// The topics that exist before the upgrade. Each has a Kafka group with the same name.
 const TOPICS: [&str; 3] = ["plain", "recreated", "restored"];
@@ -75,7 +76,7 @@ fn restore(node: &Node, topic: &str) -> Result<()> {
     let backup = format!("backup-of-{topic}");
     node.cli(&["backup", "create", "--to", &backup, "--topic", topic])?;
     node.cli(&["topic", "delete", topic, "--yes"])?;
-    node.cli(&["backup", "restore", "--from", &backup, "--topic", topic])?;
+    take_over(node, &["backup", "restore", "--from", &backup, "--topic", topic])?;
     publish(node, topic, "second")
 }
 

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use crate::cluster::Cluster;
 use crate::node::{Node, Process, wait_until};
 use crate::scenario::Scenario;
+use crate::takeover::take_over;
 
 /// A topic that the scenario leaves empty, and does not query.
 const MARKER_TOPIC: &str = "unconfirmed";
@@ -34,7 +35,9 @@ pub(crate) fn record(binary: &Path, scenario: &Scenario, standby_archive: &Path,
 /// Opens a standby without its source, and promotes it.
 pub(crate) fn promote(binary: &Path, standby_archive: &Path) -> Result<Cluster> {
     let standby = open(binary, standby_archive)?;
-    standby.node(0).cli(&["mirror", "promote"])?;
+    take_over(standby.node(0), &["mirror", "promote"])?;
+    // The source never returns, so its fence would stay pending.
+    standby.node(0).cli(&["mirror", "delete"])?;
     Ok(standby)
 }
 

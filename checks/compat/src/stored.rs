@@ -10,6 +10,7 @@ use crate::cluster::Cluster;
 use crate::facts::{self, Facts, require_all};
 use crate::node::Node;
 use crate::release::{self, Release, repository};
+use crate::takeover::take_over;
 use crate::{archive, descriptors};
 
 pub(crate) const DATA_QUERIES: [&str; 2] = ["restored", "stored"];
@@ -50,7 +51,7 @@ pub(crate) fn restored_backup(binary: &Path, release: Release) -> Result<Facts> 
     let cluster = Cluster::bootstrap(binary, 1)?;
     let node = cluster.node(0);
     archive::unpack(&release.path(release::BACKUP), &node.sandbox.path("backup"))?;
-    node.cli(&["backup", "restore", "--from", "backup"])?;
+    take_over(node, &["backup", "restore", "--from", "backup"])?;
     release.scenario()?.run(&["restored", "backup"], node)
 }
 

@@ -260,7 +260,13 @@ def switch(shop, source, standby):
     assert shop.mirror.poll() is None, Path("outside-mirror.log").read_text()
     admin(f"--server {urls(standby)} mirror status --check")
     since = len(operations())
-    admin(f"--server {urls(standby)} mirror promote" if FAULT == "unplanned" else f"mirror switch {mirror_flags(source, standby)}")
+    if FAULT == "unplanned":
+        # Without its process and its record, the mirror never fences the source.
+        stop(shop.mirror)
+        admin(f"--server {urls(standby)} mirror promote --takeover")
+        admin(f"--server {urls(standby)} mirror delete")
+    else:
+        admin(f"mirror switch {mirror_flags(source, standby)}")
     shop.callers.kill()
     shop.balancer = start_balancer(standby, shop.balancer)
     moved = len(operations())

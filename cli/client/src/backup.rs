@@ -51,7 +51,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             from,
             backup,
             until,
-            paused,
+            purpose,
             topics,
             exclude,
             name,
@@ -66,9 +66,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as requires exactly one --topic"));
             }
-            let location = open(&from, false)?;
-            let client = target.connect().await?;
-            let options = RestoreOptions {
+            let mut options = RestoreOptions {
                 backup,
                 until_ms: until,
                 topics,
@@ -81,12 +79,23 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 no_retention,
                 apply_retention,
                 no_credentials,
-                paused,
+                paused: false,
             };
+            // Copies and appended events start nothing.
+            if !options.is_copy() && !append {
+                options.paused = purpose.starts_paused()?;
+            }
+
+            let location = open(&from, false)?;
+            let client = target.connect().await?;
             let work = async |on_progress| weft_backup::restore(&client, &location, &options, on_progress).await;
             let mut report = with_progress(output, work).await?;
             report.warnings.extend(weft_backup::loss_warnings(&location, &report.backup).await?);
-            restored(&report, until, output)
+            restored(&report, until, output)?;
+            if purpose.takeover && !output.json {
+                output.line("a restore fences nothing; make sure that no other cluster does this work")?;
+            }
+            Ok(())
         }
     }
 }

@@ -40,8 +40,9 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Status { check } => {
             status::show(&target.connect().await?.cluster().status().await?.mirrors, check, output)
         }
-        Command::Promote { name, keep_later_events, partial, fence, paused, force } => {
-            let options = PromoteOptions { keep_later_events, force, partial, fence, paused };
+        Command::Promote { name, keep_later_events, partial, purpose, force } => {
+            let paused = purpose.starts_paused()?;
+            let options = PromoteOptions { keep_later_events, force, partial, fence: purpose.takeover, paused };
             promoted(&name, &mirror::promote(&target.connect().await?, &name, options).await?, output)
         }
         Command::Delete { name, with_topics } => {
@@ -108,8 +109,8 @@ async fn perform(
             }
             let result = match source.as_weft() {
                 Some(source) if source.is_standby().await? => {
-                    "the source does not redirect its clients, but is itself a standby; `weft mirror promote` there makes its \
-                     topics writable"
+                    "the source does not redirect its clients, but is itself a standby; `weft mirror promote --takeover` there \
+                     makes its topics writable"
                 }
                 _ => "the switch is cancelled, and the source accepts writes",
             };

@@ -61,7 +61,7 @@ fn restore_tokens(source: &str, target: &str, admin: &Token, location: &str) -> 
     let manifest = std::fs::read_to_string(format!("{location}/backups/{id}.json"))?;
     ensure!(!manifest.contains(kept.trim().rsplit('_').next().context("a secret")?), "the backup has a token's secret");
 
-    let restore = ["backup", "restore", "--from", location, "--backup", id, "--json"];
+    let restore = ["backup", "restore", "--from", location, "--backup", id, "--json", "--takeover"];
     for (flags, expected) in [(&["--no-credentials"][..], [false, false]), (&[], [true, false])] {
         let restored = run(target, admin.text(), &[&restore, flags].concat())?;
         ensure!(restored.contains("weft.audit was not restored"), "no warning names the audit topic: {restored}");

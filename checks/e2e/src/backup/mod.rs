@@ -148,7 +148,7 @@ async fn back_up(cluster: &mut Cluster, location: &str, store: &Store, report: &
 /// A backup with a flipped bit is rejected before anything is changed.
 async fn restore_damaged(cluster: &Cluster, location: &str) -> Result<()> {
     let nodes = cluster.addresses();
-    let restored = BackupCommand::start(&nodes, &["backup", "restore", "--from", location])?.json();
+    let restored = BackupCommand::start(&nodes, &["backup", "restore", "--from", location, "--takeover"])?.json();
     let refused = restored.err().context("a flipped bit is restored")?;
     let topics = Client::connect(nodes).await?.topics().list().await?;
     ensure!(topics.is_empty(), "a damaged backup has left {} topics", topics.len());
@@ -166,7 +166,7 @@ async fn restore(
 ) -> Result<()> {
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await?;
-    let arguments = ["backup", "restore", "--from", location];
+    let arguments = ["backup", "restore", "--from", location, "--takeover"];
     let mut first = BackupCommand::start(&nodes, &arguments)?;
     first.until("events are there", async || Ok(dataset::count(&client).await > 0)).await?;
     // The restore is repeated even if it has already finished.

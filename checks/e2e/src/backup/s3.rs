@@ -95,14 +95,14 @@ async fn fails_if_every_response_stalls(setup: &Setup) -> Result<()> {
     setup.backup(&["create", "--to", LOCATION], &[]).await?;
     let variables = [("AWS_TIMEOUT", "500ms"), ("AWS_MAX_ATTEMPTS", "1")];
     for (stall, command) in [
-        (Stall::Listings, ["create", "--to", LOCATION]),
-        (Stall::Listings, ["list", "--from", LOCATION]),
-        (Stall::Objects(usize::MAX), ["list", "--from", LOCATION]),
-        (Stall::Objects(usize::MAX), ["verify", "--from", LOCATION]),
-        (Stall::Objects(usize::MAX), ["restore", "--from", LOCATION]),
+        (Stall::Listings, &["create", "--to", LOCATION][..]),
+        (Stall::Listings, &["list", "--from", LOCATION]),
+        (Stall::Objects(usize::MAX), &["list", "--from", LOCATION]),
+        (Stall::Objects(usize::MAX), &["verify", "--from", LOCATION]),
+        (Stall::Objects(usize::MAX), &["restore", "--from", LOCATION, "--takeover"]),
     ] {
         setup.store.stall(stall);
-        let error = setup.try_backup(&command, &variables).await?.err().context("a stalled response is accepted")?;
+        let error = setup.try_backup(command, &variables).await?.err().context("a stalled response is accepted")?;
         ensure!(error.contains("timed out"), "{command:?} does not report the timeout: {error}");
     }
     Ok(())

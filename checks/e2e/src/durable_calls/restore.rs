@@ -22,7 +22,7 @@ pub(super) async fn check(node: &str) -> Result<()> {
     weft(&["--server", node, "backup", "create", "--to", &backup])?;
     let restored = Cluster::start_with(1, &SMALL_DATA_DIRS).await?;
     let node = &restored.addresses()[0];
-    weft(&["--server", node, "backup", "restore", "--from", &backup])?;
+    weft(&["--server", node, "backup", "restore", "--from", &backup, "--takeover"])?;
     bank.register(node)?;
 
     let again = site.post(node, "keyed", &[], &body("keyed")).await?;

@@ -29,7 +29,7 @@ pub(super) async fn check(kafka: &Endpoint<'_>, server: &str) -> Result<()> {
     let location = jobs.path("backup");
     jobs.weft(server, &["backup", "create", "--to", &location, "--topic", TOPIC]).await?;
     on_extra_cluster(&[&SMALL_DATA_DIRS[..], &[KAFKA_LISTENER]].concat(), async |cluster| {
-        jobs.weft(&cluster.addresses()[0], &["backup", "restore", "--from", &location]).await?;
+        jobs.weft(&cluster.addresses()[0], &["backup", "restore", "--from", &location, "--takeover"]).await?;
         Endpoint::new(jobs, &cluster.kafka_addresses()).consume(CLIENT, TOPIC, GROUP, &["lz4"]).await
     })
     .await
@@ -44,5 +44,5 @@ pub(super) async fn restore_other_cluster(jobs: &JobRunner, server: &str) -> Res
         jobs.weft(other, &["backup", "create", "--to", &location]).await.map(drop)
     })
     .await?;
-    jobs.weft(server, &["backup", "restore", "--from", &location]).await.map(drop)
+    jobs.weft(server, &["backup", "restore", "--from", &location, "--takeover"]).await.map(drop)
 }

@@ -58,10 +58,10 @@ pub(super) async fn check(jobs: &JobRunner) -> Result<()> {
 
     on_extra_cluster(&variables, async |cluster| {
         let node = ScramNode { jobs, cluster, ca: &ca, token_file: &token_file };
-        node.weft(&["backup", "restore", "--from", &location]).await?;
+        node.weft(&["backup", "restore", "--from", &location, "--takeover"]).await?;
         node.endpoint(SHA_512, TOOL_PASSWORD).read("java").await.context("a restored user")?;
         node.weft(&["user", "delete", APPLICATION]).await?;
-        node.weft(&["backup", "restore", "--from", &location]).await?;
+        node.weft(&["backup", "restore", "--from", &location, "--takeover"]).await?;
         node.rejects(SHA_512, TOOL_PASSWORD).await.context("a deleted user after a restore")
     })
     .await

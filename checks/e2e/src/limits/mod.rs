@@ -87,7 +87,7 @@ async fn check(args: &Args, report: &mut Report) -> Result<()> {
 
     if report.passed() {
         let restore = async |cluster: &mut Cluster, _: &mut Report| {
-            weft(&["--server", &cluster.addresses()[0], "backup", "restore", "--from", location])?;
+            weft(&["--server", &cluster.addresses()[0], "backup", "restore", "--from", location, "--takeover"])?;
             if !args.only.is_backed_up() {
                 steps.count = 0;
             }

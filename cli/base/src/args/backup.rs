@@ -3,15 +3,48 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use super::time::parse_date;
+use crate::failure::Failure;
 
 /// Explains backup locations in the help of each command.
 const LOCATIONS: &str = "A backup location is a directory or s3://BUCKET/PREFIX. S3 is configured with the environment \
  variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Set \
  AWS_EC2_METADATA_DISABLED=false to get credentials from the instance metadata service. AWS_TIMEOUT (such as 90s) limits each request, and \
  HTTPS_PROXY, HTTP_PROXY and NO_PROXY select a proxy.";
+
+/// Whether a restored or promoted cluster replaces the original.
+#[derive(Debug, Args)]
+pub struct RecoveryPurpose {
+    /// This cluster replaces the original: handlers, schedules and queued calls run at once. A promotion also makes a Weft
+    /// source read-only as soon as `weft mirror run` can reach it.
+    #[arg(long, alias = "fence")]
+    pub takeover: bool,
+    /// The original stays in service: leave it alone, and start as with --paused.
+    #[arg(long, conflicts_with = "takeover")]
+    pub rehearsal: bool,
+    /// Leave handlers, schedules and queued calls paused, and print the commands that resume them. Without --takeover, this
+    /// is a rehearsal.
+    #[arg(long)]
+    pub paused: bool,
+}
+
+impl RecoveryPurpose {
+    /// Returns whether the cluster starts paused.
+    ///
+    /// # Errors
+    /// No flag is set. Neither choice is safe as a default.
+    pub fn starts_paused(&self) -> Result<bool, Failure> {
+        if !(self.takeover || self.rehearsal || self.paused) {
+            return Err(Failure::invalid(
+                "pass --takeover if this cluster replaces the original, or --rehearsal to keep it from calling handlers and \
+                 running schedules",
+            ));
+        }
+        Ok(self.rehearsal || self.paused)
+    }
+}
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
@@ -80,13 +113,13 @@ Examples:
     },
     /// Restore a backup into a new cluster or under new topic names.
     ///
-    /// If a restore is interrupted, run the same command again to resume it.
+    /// Requires --takeover or --rehearsal, unless it makes copies or appends. If a restore is interrupted, run the same command again to resume it.
     #[command(after_help = format!("{LOCATIONS}
 
 Examples:
-  weft backup restore --from /backup/weft
-  weft backup restore --from /backup/weft --backup 20261220T020000Z-3f9a
-  weft backup restore --from /backup/weft --until 2026-12-20T14:29:00Z --paused
+  weft backup restore --from /backup/weft --takeover
+  weft backup restore --from /backup/weft --backup 20261220T020000Z-3f9a --rehearsal
+  weft backup restore --from /backup/weft --until 2026-12-20T14:29:00Z --takeover --paused
   weft backup restore --from /backup/weft --topic orders --as orders-monday
   weft backup restore --from /backup/weft --prefix monday."))]
     Restore {
@@ -100,9 +133,8 @@ Examples:
         /// one after that time. Definitions, group positions and compacted topics come from the earlier one.
         #[arg(long, value_name = "DATE", value_parser = parse_date)]
         until: Option<i64>,
-        /// Leave handlers, schedules and queued calls paused, as for a rehearsal, and print the commands that resume them.
-        #[arg(long, conflicts_with = "append")]
-        paused: bool,
+        #[command(flatten)]
+        purpose: RecoveryPurpose,
         /// Restore only this topic, given as NAME or NAMESPACE/NAME. Repeatable. Default: everything in the backup.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
@@ -121,7 +153,7 @@ Examples:
         #[arg(long, value_name = "NAMESPACE")]
         into: Option<String>,
         /// Append the events to existing topics, with new offsets and times. Their settings and consumer groups are not changed.
-        #[arg(long)]
+        #[arg(long, conflicts_with_all = ["rehearsal", "paused"])]
         append: bool,
         /// Skip verifying the backup before restoring. A corrupt file then stops the restore partway.
         #[arg(long)]

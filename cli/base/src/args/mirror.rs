@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::backup::RecoveryPurpose;
 use super::{KafkaSourceArgs, TargetFlags, TlsFlags, TokenFlags, parse_server};
 
 #[derive(Debug, Subcommand)]
@@ -56,7 +57,8 @@ pub enum Mirror {
     },
     /// Make the standby writable after the loss of its source.
     ///
-    /// The standby returns to the last complete cut, and later events are lost. Only --fence stops the source.
+    /// The standby returns to the last complete cut, and later events are lost. Requires --takeover, which is also
+    /// possible after the promotion, or --rehearsal.
     Promote {
         /// Name of the mirror.
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -68,12 +70,8 @@ pub enum Mirror {
         /// and the groups of the last cut that had them.
         #[arg(long, conflicts_with = "keep_later_events")]
         partial: bool,
-        /// Make the source read-only as soon as `weft mirror run` can reach it. Also possible after the promotion.
-        #[arg(long)]
-        fence: bool,
-        /// Leave handlers, schedules and queued calls paused, as for a rehearsal, and print the commands that resume them.
-        #[arg(long)]
-        paused: bool,
+        #[command(flatten)]
+        purpose: RecoveryPurpose,
         /// Finish even if some groups or other definitions cannot be restored.
         #[arg(long)]
         force: bool,

@@ -7,7 +7,7 @@ use weft_sdk::{Ack, GroupSettings, StartAt};
 use weft_sim::plan::Fault;
 use weft_sim::workload::queries::eventually;
 
-use super::{NAME, Sites, run};
+use super::{NAME, Sites, SourceProtocol, run};
 use crate::scenarios::ms;
 
 fn fence() -> PromoteOptions {
@@ -88,6 +88,20 @@ fn the_replacement_of_a_source_is_not_fenced() {
         mirror::delete(&standby.client, NAME, false).await?;
         process.await??;
         assert!(standby.client.cluster().status().await?.healthy);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_takeover_from_kafka_reports_that_nothing_was_fenced() {
+    run(2114, 1, |sites| async move {
+        let sites = Sites { protocol: SourceProtocol::Kafka, ..sites };
+        sites.source.client.topics().create("orders", 1).await?;
+        sites.copy().await;
+        let report = sites.promote_with(fence()).await?;
+        assert!(report.warnings.concat().contains("nothing was fenced"), "{report:?}");
+        assert!(sites.standby.client.cluster().status().await?.healthy);
+        sites.standby.publish("orders", "own").await?;
         Ok(())
     });
 }

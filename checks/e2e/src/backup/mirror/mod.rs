@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft_e2e::cluster::Cluster;
+use weft_e2e::cluster::{Cluster, command};
 use weft_sdk::{Ack, Client};
 
 use super::{BackupCommand, TIMEOUT};
@@ -95,13 +95,20 @@ async fn reports_a_rollback() -> Result<()> {
         publish().await?;
     }
 
+    let undecided = BackupCommand::start(&standby.addresses(), &["mirror", "promote", "--partial"])?.json();
+    ensure!(undecided.is_err_and(|error| error.to_string().contains("--rehearsal")), "a promotion needs no purpose");
     let promoted =
-        BackupCommand::start(&standby.addresses(), &["mirror", "promote", "--partial", "--fence"])?.json()?;
+        BackupCommand::start(&standby.addresses(), &["mirror", "promote", "--partial", "--takeover"])?.json()?;
     ensure!(promoted["missing_topics"][0] == "default/orders" && promoted["fence"] == "pending", "{promoted}");
     ensure!(status(&["--check"]).is_err(), "the check passes while the fence is pending");
     let mut process = mirror(&source, &standby, &["run"])?;
     process.until("the mirror exits", async || Ok(false)).await?;
     ensure!(status(&["--check"])?["mirrors"][0]["fence"] == "done", "the source is not fenced");
+
+    let backups = source.data_dir(0).with_extension("backups");
+    let backup =
+        command()?.args(["--server", &source.addresses()[0], "backup", "create", "--to"]).arg(backups).output()?;
+    ensure!(backup.status.code() == Some(3), "the backup of a fenced cluster is not incomplete: {backup:?}");
     Ok(())
 }
 

@@ -186,7 +186,7 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
             site.client.topics().delete("earlier").await?;
         }
         let retention = if args.frame.how.is_some() { "--no-retention" } else { "--apply-retention" };
-        let command = ["backup", "restore", "--from", location, retention];
+        let command = ["backup", "restore", "--from", location, retention, "--takeover"];
         site.json(&command)?;
         compare(&expected, &observe::facts(&site).await?).context("after the restore")?;
 

@@ -88,7 +88,7 @@ pub(super) async fn check(keep: bool, report: &mut Report) -> Result<()> {
 
     let restore = async |cluster: &mut Cluster, _: &mut Report| {
         let site = Site::of(cluster).await?;
-        site.json(&["backup", "restore", "--from", location])?;
+        site.json(&["backup", "restore", "--from", location, "--takeover"])?;
         let found = site.export(&[])?;
         let lost: Vec<&str> = expected.split("\n\n").filter(|entry| !found.contains(entry)).collect();
         ensure!(found == expected, "the export differs after a restore; it lacks:\n{}", lost.join("\n\n"));

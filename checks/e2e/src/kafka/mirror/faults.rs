@@ -69,7 +69,7 @@ pub(in crate::kafka) async fn check(weft: &Endpoint<'_>, server: &str) -> Result
     expect_failure(busy.switch()?, "stop its producers").await?;
 
     drop((first, restarted));
-    weft.jobs.weft(server, &["mirror", "promote", "--name", moving.name]).await?;
+    weft.jobs.weft(server, &["mirror", "promote", "--name", moving.name, "--takeover"]).await?;
     weft.produce(Java, moving.name, &["zstd"]).await?;
     weft.consume(Java, moving.name, moving.name, &["lz4", "zstd"]).await.context("a promotion without Kafka")
 }

@@ -45,7 +45,7 @@ pub(super) async fn check(other: &Endpoint<'_>, other_server: &str, cluster: &Cl
     let location = jobs.path("transactions-backup");
     let create = ["backup", "create", "--to", &location, "--topic", TOPIC, "--json"];
     tokio::try_join!(jobs.weft(&server, &create), Box::pin(find_and_abort(&kafka, cluster, &weft, producer)))?;
-    jobs.weft(other_server, &["backup", "restore", "--from", &location]).await?;
+    jobs.weft(other_server, &["backup", "restore", "--from", &location, "--takeover"]).await?;
     let restored = read_committed(other, TOPIC).await?;
     ensure!(restored == ["committed", "native"], "the backup contains {restored:?}");
 
