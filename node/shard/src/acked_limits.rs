@@ -49,16 +49,8 @@ impl AckedLimits {
         now: Millis,
     ) -> BTreeMap<PartitionId, Offset> {
         self.files.retain(|id, _| partitions.binary_search(id).is_ok());
-        let mut limits = BTreeMap::new();
-        for id in partitions {
-            match self.local_limit(replica, id, now).await {
-                Ok(Some(limit)) => drop(limits.insert(id, limit)),
-                Ok(None) => {}
-                Err(error) => {
-                    tracing::warn!(partition = %id, %error, "cannot read uploads; acked retention skips this partition")
-                }
-            }
-        }
+        let unlimited = partitions.into_iter().map(|id| (id, Offset(u64::MAX))).collect();
+        let limits = self.local_limits(replica, unlimited, now).await;
         if limits.is_empty() {
             return limits;
         }
@@ -68,14 +60,35 @@ impl AckedLimits {
         let (reply, lowered) = oneshot::channel();
         // A query that is not sent drops its reply.
         let _ = queries.send(HoldQuery { limits, reply }).await;
-        lowered.await.unwrap_or_default()
+        // The event that another reader needs can be a file's, and a dead letter may have been retried meanwhile.
+        self.local_limits(replica, lowered.await.unwrap_or_default(), now).await
     }
 
-    /// Returns the offset below which the partition's groups, outbox and files need nothing, if a segment ends there or earlier.
+    /// Lowers `limits` to the first event that each partition needs, and omits those that then have no segment to delete.
+    async fn local_limits(
+        &mut self,
+        replica: &Arc<ShardReplica>,
+        limits: BTreeMap<PartitionId, Offset>,
+        now: Millis,
+    ) -> BTreeMap<PartitionId, Offset> {
+        let mut lowered = BTreeMap::new();
+        for (id, limit) in limits {
+            match self.local_limit(replica, id, limit, now).await {
+                Ok(limit) => lowered.extend(limit.map(|limit| (id, limit))),
+                Err(error) => {
+                    tracing::warn!(partition = %id, %error, "cannot read uploads; acked retention skips this partition")
+                }
+            }
+        }
+        lowered
+    }
+
+    /// Lowers `limit` to the first event that the partition's groups, outbox or files need, if a segment ends there or earlier.
     async fn local_limit(
         &mut self,
         replica: &Arc<ShardReplica>,
         id: PartitionId,
+        limit: Offset,
         now: Millis,
     ) -> io::Result<Option<Offset>> {
         let Some(input) = replica.state().shard.retention_input(id, Vec::new()) else { return Ok(None) };
@@ -83,7 +96,7 @@ impl AckedLimits {
         let Some(first) = replica.segments.list(id).into_iter().find(|segment| segment.end > input.start) else {
             return Ok(None);
         };
-        let mut limit = input.needed.map_or(acked_below, |needed| needed.min(acked_below));
+        let mut limit = limit.min(acked_below).min(input.needed.unwrap_or(limit));
         if limit < first.end || !replica.state().shard.is_writable(id) {
             return Ok(None);
         }

@@ -1,7 +1,7 @@
 //! Tells shard leaders which events readers on other shards still need, so that acked retention keeps them.
 //!
-//! A Kafka group needs the events from its committed offset on. A dead letter can refer to a file, so a topic with files keeps its
-//! events while one of its groups has unresolved dead letters.
+//! A Kafka group that has an offset in a topic needs all events of that topic that it has not committed. A dead letter can refer to a
+//! file, so a topic with files keeps its events while one of its groups has unresolved dead letters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{Offset, PartitionId, TopicId};
 use weft_cluster_events::rejections::no_owner;
 use weft_cluster_registry::registry::{State, dead_letter_topic};
-use weft_proto::internal::v1::{KafkaListQuery, PartitionStat, TopicRecord};
+use weft_proto::internal::v1::{KafkaGroupListing, KafkaListQuery, PartitionStat, TopicRecord};
 use weft_proto::v1::Error;
 use weft_shard::HoldQuery;
 
@@ -47,20 +47,19 @@ impl Forwarder {
 
     /// Lowers the limits of all queries.
     async fn apply_holds(&self, round: &mut [HoldQuery]) -> Result<(), Error> {
-        let mut limits: BTreeMap<&PartitionId, &mut Offset> =
-            round.iter_mut().flat_map(|query| &mut query.limits).collect();
         let query = KafkaListQuery { with_offsets: true, ..KafkaListQuery::default() };
-        for committed in self.kafka_groups(query, TIMEOUT).await?.into_iter().flat_map(|group| group.offsets) {
-            let id = PartitionId { topic: TopicId(committed.topic), index: committed.partition };
-            if let Some(limit) = limits.get_mut(&id)
-                && let Ok(offset) = u64::try_from(committed.offset)
-            {
-                **limit = Offset(offset).min(**limit);
+        for group in self.kafka_groups(query, TIMEOUT).await? {
+            let committed = committed_offsets(&group);
+            for (id, limit) in round.iter_mut().flat_map(|query| &mut query.limits) {
+                // Consumers commit nothing for a partition until they have read a record from it.
+                if group.topics.contains(&id.topic.0) {
+                    *limit = committed.get(id).copied().unwrap_or_default().min(*limit);
+                }
             }
         }
 
         let registry = self.view().registry.clone();
-        let topics: BTreeSet<TopicId> = limits.keys().map(|id| id.topic).collect();
+        let topics: BTreeSet<TopicId> = round.iter().flat_map(|query| query.limits.keys()).map(|id| id.topic).collect();
         let mut held = BTreeSet::new();
         for id in topics {
             if let Some(topic) = registry.topic_by_id(id)
@@ -98,6 +97,15 @@ impl Forwarder {
         }
         Ok(false)
     }
+}
+
+fn committed_offsets(group: &KafkaGroupListing) -> BTreeMap<PartitionId, Offset> {
+    let mut offsets = BTreeMap::new();
+    for committed in &group.offsets {
+        let id = PartitionId { topic: TopicId(committed.topic), index: committed.partition };
+        offsets.insert(id, Offset(u64::try_from(committed.offset).unwrap_or(0)));
+    }
+    offsets
 }
 
 fn has_lag(stat: &PartitionStat, group: u32) -> bool {
