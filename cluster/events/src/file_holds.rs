@@ -1,6 +1,6 @@
-//! Keeps acked retention from deleting the parts of a file before the file's own event is finished.
+//! Finds the parts of files, and keeps acked retention from deleting them before the file's own event is finished.
 //!
-//! Groups filter a file's parts out, so those count as acked at once. All events of an upload share one key, by which the leader finds
+//! Groups never receive a file's parts, so those count as acked at once. All events of an upload share one key, by which the leader finds
 //! the parts of each file.
 
 use std::collections::BTreeMap;
@@ -13,6 +13,21 @@ use weft_cluster_base::retention::compaction::FILE_PART_TYPES;
 pub const FILE_TYPE: &str = "dev.weft.file";
 /// How long an unfinished upload is kept after its last event, in milliseconds.
 pub const UPLOAD_IDLE_MS_MAX: i64 = 24 * 3_600_000;
+
+/// Returns the indexes of a batch's events that are parts of files.
+pub fn file_parts(batch: &Batch) -> Vec<u32> {
+    let part_types = FILE_PART_TYPES.map(type_hash);
+    let mut parts = Vec::new();
+    for (envelope, index) in batch.envelopes().zip(0..) {
+        // Another type can have the same hash.
+        if part_types.contains(&envelope.type_hash)
+            && batch.decode(index).is_ok_and(|event| FILE_PART_TYPES.contains(&event.r#type.as_str()))
+        {
+            parts.push(index);
+        }
+    }
+    parts
+}
 
 /// The uploads that one partition stores. It has one small entry for each, until that is deleted.
 #[derive(Debug, Default)]

@@ -12,6 +12,7 @@ use weft_batch::{Batch, Envelope, is_event, key_hash};
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::EventSummary;
+use weft_cluster_events::file_holds::file_parts;
 use weft_proto::v1::{Event, GroupSettings};
 
 use super::super::replica::ShardReplica;
@@ -78,7 +79,7 @@ impl Events {
 
     /// Reads the next batches, starting with the one that contains or follows `from`, and returns the outlines of their
     /// events in order. Also returns the first batch's base offset, or `from` if that is lower. There are no outlines
-    /// at the end of the partition. Events that are aborted or do not match the filter are marked as skipped.
+    /// at the end of the partition. Events that are aborted, are parts of files or do not match the filter are marked as skipped.
     pub(super) async fn outlines(
         &mut self,
         partition: u32,
@@ -121,6 +122,9 @@ impl Events {
                 filter.filter(|_| !is_aborted).map(|filter| filter.pick(&batch)).transpose().map_err(damaged)?;
             for index in wanted.unwrap_or_default() {
                 events[index as usize].skipped = false;
+            }
+            for index in file_parts(&batch) {
+                events[index as usize].skipped = true;
             }
             if !selection.fair_header.is_empty() && !is_aborted {
                 for (event, (_, record)) in events.iter_mut().zip(batch.records().map_err(damaged)?) {
