@@ -51,7 +51,7 @@ impl HandlerMetrics {
         );
         registry.register(
             "weft_handlers_pauses",
-            "Number of times this node paused a webhook because it responded with 429 and Retry-After",
+            "Number of times this node paused a handler because it responded with 429 and Retry-After, or a webhook with 410",
             self.pauses.clone(),
         );
         registry.register(
