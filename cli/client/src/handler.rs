@@ -15,7 +15,6 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
     let client = target.connect().await?;
     match command {
         Command::Bind(bind) => {
-            crate::filter::warn(&crate::filter::warnings(&bind.filter), output);
             let secrets = bind.secret_file.as_deref().map(read_secrets).transpose()?.unwrap_or_default();
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
             let handler =

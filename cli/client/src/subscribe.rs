@@ -77,7 +77,6 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
     match &subscribe.group {
         None => {
             let observer = owners.wait(Box::pin(subscriber.observe())).await??;
-            crate::filter::warn(&crate::filter::warnings(&subscribe.filter), output);
             announce_wait();
             observe(observer, &mut owners, count, &form, output).await
         }
@@ -89,7 +88,9 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
                     .await
                     .is_ok_and(|all| all.iter().all(|it| it.name != *group));
             let consumer = owners.wait(Box::pin(subscriber.credit(CREDIT.min(count)).group(group))).await??;
-            crate::filter::warn(&consumer.warnings(), output);
+            if !output.json {
+                consumer.warnings().iter().for_each(|warning| eprintln!("weft: warning: {warning}"));
+            }
             if is_new {
                 eprintln!(
                     "weft: created the consumer group {group}, which keeps its position after this command exits"

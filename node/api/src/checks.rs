@@ -240,9 +240,9 @@ pub fn group_start(start: i32) -> Result<StartAt, Error> {
     }
 }
 
-/// Checks a subscriber's filter expression. An empty string means no filter.
+/// Checks the new filter of a subscriber or a group. An empty string means no filter.
 pub fn filter(text: &str) -> Result<(), Error> {
-    Filter::parse_any(text).map(drop).map_err(|cause| invalid(cause.to_string()))
+    Filter::check(text).map_err(|cause| invalid(cause.to_string()))
 }
 
 /// Checks a new group's ack deadline, in milliseconds. Returns `None` if the default applies.

@@ -1,5 +1,6 @@
 //! The `[[groups]]` entries of a file.
 
+use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::delivery::Config;
 use weft_cluster_registry::group_config::RATE_PERIOD_MS_DEFAULT;
@@ -10,7 +11,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, GroupRecord, TopicRecord};
 use weft_proto::v1::{Error, GroupOrder, GroupSettings, StartAt};
 
-use super::resource::{PlanContext, Resource};
+use super::resource::{PlanContext, Resource, invalid};
 
 const STARTS: Choice = Choice(&[("earliest", StartAt::Earliest as i32), ("now", StartAt::Now as i32)]);
 const ORDERS: Choice = Choice(&[("keyed", GroupOrder::Keyed as i32), ("none", GroupOrder::None as i32)]);
@@ -126,8 +127,15 @@ impl Resource for GroupEntry {
         let topic = context.topic(&self.topic)?;
         let name = self.name.clone();
         check_accept(Some(&self.settings))?;
-        context.warnings.extend(crate::filter::warnings(self.settings.filter()));
-        let Some(current) = context.registry.group(TopicId(topic.id), &self.name) else {
+        let current = context.registry.group(TopicId(topic.id), &self.name);
+        if let Err(error) = Filter::check(self.settings.filter()) {
+            // A group keeps a filter that an older release accepted.
+            if current.is_none_or(|group| effective(topic, group).filter != self.settings.filter) {
+                return Err(invalid(error.to_string()));
+            }
+            context.warnings.push(error.to_string());
+        }
+        let Some(current) = current else {
             let start = self.start.unsigned_abs();
             let settings = Some(self.settings.clone());
             return Ok(vec![Command::CreateGroup(CreateGroup {

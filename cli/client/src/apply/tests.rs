@@ -8,9 +8,9 @@ use std::io::Read;
 use weft_cluster_registry::registry::State;
 use weft_common::rng::SeededRng;
 use weft_declarative::{Value, rehearse, render_document, to_json};
-use weft_proto::internal::v1::ConfigureService;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::v1::{FaultInjection, Policy};
+use weft_proto::internal::v1::{ConfigureService, CreateGroup};
+use weft_proto::v1::{FaultInjection, GroupSettings, Policy};
 
 use super::input::{InputFile, read_text};
 use super::manifest::{Manifest, NamespaceRules};
@@ -44,6 +44,15 @@ impl Cluster {
     fn with(text: &str) -> Cluster {
         let mut cluster = Cluster::at_level(6);
         cluster.apply(text).unwrap();
+        cluster
+    }
+
+    /// Returns a cluster with the topic `a` and its group `g`, which has exactly these settings.
+    fn with_stored_group(settings: GroupSettings) -> Cluster {
+        let mut cluster = Cluster::with("[[topics]]\nname = 'a'");
+        let topic = cluster.registry.topic("", "a").unwrap().id;
+        let create = CreateGroup { topic, name: "g".into(), settings: Some(settings), ..CreateGroup::default() };
+        rehearse(&mut cluster.registry, Command::CreateGroup(create)).unwrap();
         cluster
     }
 
@@ -172,6 +181,16 @@ fn errors_name_the_line_the_field_and_the_remedy() {
     }
     let many = |count: usize| format!("topics = [{}]", "1,".repeat(count));
     assert!(cluster.apply(&many(100)).unwrap_err().ends_with("found 1 | and more"));
+}
+
+#[test]
+fn a_misleading_filter_is_an_error_unless_the_group_already_has_it() {
+    let stored = GroupSettings { filter: Some("type = a.*".into()), ..GroupSettings::default() };
+    let mut cluster = Cluster::with_stored_group(stored);
+    let file = |group: &str, filter: &str| format!("[[groups]]\ntopic = 'a'\nname = '{group}'\nfilter = '{filter}'");
+    assert!(cluster.apply(&file("g", "type = a.*")).unwrap().contains("literally"));
+    assert!(cluster.apply(&file("g", "type = b.*")).unwrap_err().contains("literally"));
+    assert!(cluster.apply(&file("new", "type = a.*")).unwrap_err().contains("literally"));
 }
 
 #[test]

@@ -33,8 +33,9 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 GroupStart::Earliest => StartAt::Earliest,
                 GroupStart::Now => StartAt::Now,
             };
+            // A node does not check the filter of a paused group.
+            filter::check(flags.filter.as_deref().unwrap_or_default())?;
             let group = client.groups().create(&topic, &name, at, settings(flags)).await?;
-            warn_of_filter(&group, output);
             let text = settings_text(&group.settings.clone().unwrap_or_default());
             let text = format!("created group {name} of topic {topic}, starting at {}: {text}", start(&group));
             output.print_result(&group_json(&group), text)
@@ -42,7 +43,6 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Configure(configure) => {
             let ConfigureGroup { topic, group: name, settings: flags } = *configure;
             let group = client.groups().configure(&topic, &name, settings(flags)).await?;
-            warn_of_filter(&group, output);
             let text = settings_text(&group.settings.clone().unwrap_or_default());
             output.print_result(&group_json(&group), format_args!("group {name} of topic {topic}: {text}"))
         }
@@ -103,10 +103,6 @@ fn print_positions(topic: &str, group: &str, positions: &[GroupPosition], output
 
 fn start(group: &Group) -> &'static str {
     if group.start == weft_proto::v1::StartAt::Now as i32 { "now" } else { "earliest" }
-}
-
-fn warn_of_filter(group: &Group, output: &Output) {
-    filter::warn(&filter::warnings(group.settings.as_ref().map_or("", GroupSettings::filter)), output);
 }
 
 fn settings(configure: GroupFlags) -> GroupSettings {

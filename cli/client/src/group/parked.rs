@@ -5,7 +5,6 @@ use weft_cli_base::args::{Parked as Command, ParkedEvents};
 use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
-use weft_cluster_base::filter::Filter;
 use weft_sdk::{Client, Parked, ParkedEvent};
 
 pub(super) async fn run(command: Command, client: &Client, output: &mut Output) -> Result<(), Failure> {
@@ -48,7 +47,7 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
 async fn matching(client: &Client, topic: &str, group: &str, filter: Option<&str>) -> Result<Parked, Failure> {
     let filter = filter.unwrap_or_default();
     // Validate the filter here, because no node sees it while the group has no parked events.
-    Filter::parse_any(filter).map_err(|error| Failure::invalid(error.to_string()))?;
+    crate::filter::check(filter)?;
     Ok(client.groups().parked(topic, group, filter).await?)
 }
 

@@ -17,7 +17,7 @@ use weft_batch::{Batch, BatchError, Envelope, key_hash, type_hash};
 use weft_proto::v1::{Event, GroupSettings};
 
 pub use parse::FilterError;
-use words::{ANY_WORDS, WordPattern};
+use words::WordPattern;
 
 use crate::Feature;
 
@@ -98,37 +98,6 @@ impl Condition {
                 patterns.iter().any(|pattern| pattern.matches(&text))
             }
         }
-    }
-
-    /// Returns a character of the values that would be a wildcard with `matches`, but is not one here.
-    fn literal_wildcard(&self) -> Option<&'static str> {
-        let in_value = |value: &String| {
-            if self.field != Field::Subject && value.contains('*') {
-                return Some("*");
-            }
-            words::split(value).any(|word| word == ANY_WORDS).then_some(ANY_WORDS)
-        };
-        match &self.test {
-            Test::Equals(value) => in_value(value),
-            Test::In(values) => values.iter().find_map(in_value),
-            Test::Present | Test::Matches(_) => None,
-        }
-    }
-
-    /// Returns a character that looks like syntax, but is part of the header's name or of a value. `in` and `matches` reject a
-    /// value that begins with a foreign quote, unless it is quoted.
-    fn literal_syntax(&self) -> Option<char> {
-        let operator_in = |text: &str| text.chars().find(|c| "!<>~&|,;^$".contains(*c));
-        let name = match &self.field {
-            Field::Header(name) => parse::foreign_syntax(name).or_else(|| operator_in(name)),
-            _ => None,
-        };
-        name.or_else(|| match &self.test {
-            Test::Present => None,
-            Test::Equals(value) => parse::foreign_syntax(value).or_else(|| operator_in(value)),
-            Test::In(values) => values.iter().find_map(|value| operator_in(value)),
-            Test::Matches(patterns) => patterns.iter().find_map(|pattern| operator_in(&pattern.text())),
-        })
     }
 
     /// True only if no event satisfies both conditions.
@@ -227,35 +196,6 @@ impl Filter {
     pub fn feature(&self) -> Feature {
         let is_basic = |condition: &Condition| matches!(condition.test, Test::Present | Test::Equals(_));
         if self.conditions.iter().all(is_basic) { Feature::Filters } else { Feature::FilterOperators }
-    }
-
-    /// Returns a warning for each condition with a `*` or `#` that is not a wildcard, or with syntax that filters lack,
-    /// such as single quotes, and for conditions that exclude each other. Such filters are valid, because a value can contain any
-    /// character.
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (index, condition) in self.conditions.iter().enumerate() {
-            let conflicts = |earlier: &&Condition| earlier.excludes(condition) || condition.excludes(earlier);
-            if let Some(earlier) = self.conditions[..index].iter().find(conflicts) {
-                warnings.push(format!(
-                    "no event matches both `{earlier}` and `{condition}`; for alternatives, write `{} in (A, B)`",
-                    condition.field
-                ));
-            }
-            if let Some(wildcard) = condition.literal_wildcard() {
-                warnings.push(format!(
-                    "the filter condition `{condition}` compares `{wildcard}` literally; for wildcards, write `{} matches PATTERN`",
-                    condition.field
-                ));
-            }
-            if let Some(symbol) = condition.literal_syntax() {
-                warnings.push(format!(
-                    "the filter condition `{condition}` compares the character {symbol} literally; {}",
-                    parse::SYNTAX_REMEDY
-                ));
-            }
-        }
-        warnings
     }
 
     /// Returns the indexes of the matching events of a batch, in order. Decompresses the records only if an envelope

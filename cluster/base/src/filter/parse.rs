@@ -2,14 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use super::words::WordPattern;
+use super::words::{self, ANY_WORDS, WordPattern};
 use super::{Condition, FILTER_BYTES_MAX, FILTER_CONDITIONS_MAX, FILTER_WORDS_MAX, Field, Filter, Test};
 
 /// The attributes that a filter can test.
 const ATTRIBUTES: &str = "type, key, subject or header.NAME";
 
 /// The remedy for a value that begins with [`foreign_syntax`].
-pub(super) const SYNTAX_REMEDY: &str = "write `type = a`, `type = \"a b\"` or `type in (a, \"b c\")`";
+const SYNTAX_REMEDY: &str = "write `type = a`, `type = \"a b\"` or `type in (a, \"b c\")`";
+
+/// Operators of other languages, which filters lack.
+const FOREIGN_OPERATORS: &str = "!<>~&|,;^$";
 
 /// A syntax error in a filter, with its position and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,12 +25,25 @@ pub struct FilterError {
 }
 
 impl Filter {
-    /// Reads a filter.
+    /// Reads a filter. Stored filters keep their meaning, so this accepts some that [`Filter::check`] rejects.
     ///
     /// # Errors
     /// The text is malformed, or exceeds `FILTER_BYTES_MAX`, `FILTER_CONDITIONS_MAX` or `FILTER_WORDS_MAX`.
     pub fn parse(text: &str) -> Result<Filter, FilterError> {
-        let mut reader = Reader { text, at: 0, words_left: FILTER_WORDS_MAX };
+        Filter::read(text, false)
+    }
+
+    /// Checks the text of a new filter. An empty text means no filter.
+    ///
+    /// # Errors
+    /// As for `parse`. A group acks the events that its filter excludes, so these are errors too: conditions that exclude each other,
+    /// and a character outside double quotes that looks like a quote, an operator or a wildcard, but is not one.
+    pub fn check(text: &str) -> Result<(), FilterError> {
+        if text.is_empty() { Ok(()) } else { Filter::read(text, true).map(drop) }
+    }
+
+    fn read(text: &str, is_strict: bool) -> Result<Filter, FilterError> {
+        let mut reader = Reader { text, at: 0, words_left: FILTER_WORDS_MAX, is_strict, wildcards: "" };
         if text.len() > FILTER_BYTES_MAX {
             reader.at = text.floor_char_boundary(FILTER_BYTES_MAX);
             return Err(reader.error(format!("it exceeds the limit of {FILTER_BYTES_MAX} bytes")));
@@ -37,7 +53,9 @@ impl Filter {
             if conditions.len() == FILTER_CONDITIONS_MAX {
                 return Err(reader.error(format!("it has more than {FILTER_CONDITIONS_MAX} conditions")));
             }
-            conditions.push(reader.condition()?);
+            let condition = reader.condition()?;
+            reader.check_compatible(&conditions, &condition)?;
+            conditions.push(condition);
             reader.skip_space();
             if reader.rest().is_empty() {
                 return Ok(Filter { conditions });
@@ -73,7 +91,7 @@ pub(super) fn written_list(values: impl Iterator<Item = String>) -> String {
 }
 
 /// Returns the first character of a value if other languages would read it as a quote, a list or the rest of `==`.
-pub(super) fn foreign_syntax(value: &str) -> Option<char> {
+fn foreign_syntax(value: &str) -> Option<char> {
     value.chars().next().filter(|c| matches!(c, '\'' | '`' | '‘' | '’' | '“' | '”' | '„' | '[' | '{' | '(' | '='))
 }
 
@@ -92,6 +110,10 @@ struct Reader<'a> {
     at: usize,
     /// How many more words the filter's patterns can have.
     words_left: usize,
+    /// Whether the rules of [`Filter::check`] apply.
+    is_strict: bool,
+    /// The characters that are wildcards at this position.
+    wildcards: &'static str,
 }
 
 impl<'a> Reader<'a> {
@@ -116,7 +138,11 @@ impl<'a> Reader<'a> {
     }
 
     fn condition(&mut self) -> Result<Condition, FilterError> {
+        self.wildcards = "";
         let field = self.field()?;
+        if field == Field::Subject {
+            self.wildcards = "*";
+        }
         let after_field = self.at;
         if self.symbol('=') {
             self.skip_space();
@@ -137,6 +163,32 @@ impl<'a> Reader<'a> {
             }
         };
         Ok(Condition { field, test })
+    }
+
+    fn check_compatible(&self, earlier: &[Condition], next: &Condition) -> Result<(), FilterError> {
+        match earlier.iter().find(|other| self.is_strict && (other.excludes(next) || next.excludes(other))) {
+            Some(other) => Err(self.error(format!(
+                "no event matches both `{other}` and `{next}`; for alternatives, write `{} in (A, B)`",
+                next.field
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Rejects an unquoted text with a character that its author probably meant as syntax.
+    fn check_unquoted(&self, word: &str) -> Result<(), FilterError> {
+        let has_literal_star = word.contains('*') && !self.wildcards.contains('*');
+        let has_literal_hash = words::split(word).any(|it| it == ANY_WORDS) && !self.wildcards.contains(ANY_WORDS);
+        let symbol = foreign_syntax(word).or_else(|| word.chars().find(|c| FOREIGN_OPERATORS.contains(*c)));
+        let remedy = match symbol {
+            Some(symbol) => format!("{symbol} has no meaning in a filter, so {SYNTAX_REMEDY}"),
+            None if has_literal_star || has_literal_hash => "for wildcards, use `matches`".to_owned(),
+            None => return Ok(()),
+        };
+        Err(self.error(format!(
+            "`{word}` would be compared literally: {remedy}; to compare this text, write {}",
+            quoted(word)
+        )))
     }
 
     fn field(&mut self) -> Result<Field, FilterError> {
@@ -200,6 +252,7 @@ impl<'a> Reader<'a> {
     fn pattern(&mut self) -> Result<WordPattern, FilterError> {
         self.skip_space();
         let began = self.at;
+        self.wildcards = "*#";
         let text = self.item("a pattern")?;
         WordPattern::parse(&text, &mut self.words_left).map_err(|problem| {
             self.at = began;
@@ -210,9 +263,15 @@ impl<'a> Reader<'a> {
     /// Consumes a quoted text, or an unquoted one up to the first character for which `ends` is true.
     fn text(&mut self, expected: &str, ends: impl Fn(char) -> bool) -> Result<String, FilterError> {
         if !self.rest().starts_with('"') {
+            let began = self.at;
             let word = self.word(ends);
-            let missing = || self.error(format!("{expected} is missing; write an empty one as \"\""));
-            return if word.is_empty() { Err(missing()) } else { Ok(word.to_owned()) };
+            if word.is_empty() {
+                return Err(self.error(format!("{expected} is missing; write an empty one as \"\"")));
+            }
+            if self.is_strict {
+                Reader { at: began, ..*self }.check_unquoted(word)?;
+            }
+            return Ok(word.to_owned());
         }
         let mut text = String::new();
         let mut escaped = false;

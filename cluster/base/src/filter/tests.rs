@@ -113,32 +113,39 @@ fn the_order_of_a_list_does_not_matter() {
 }
 
 #[test]
-fn warns_of_wildcards_and_quotes_that_are_compared_literally() {
+fn a_new_filter_is_rejected_if_it_would_not_match_what_it_seems_to() {
     for (filter, expected) in [
         (
             "type = order.*",
-            Some("`type = order.*` compares `*` literally; for wildcards, write `type matches PATTERN`"),
+            Some(
+                "at character 8: `order.*` would be compared literally: for wildcards, use `matches`; to compare this text, write \"order.*\"",
+            ),
         ),
-        ("header.to in (a, b*)", Some("`header.to matches PATTERN`")),
-        ("type = 'error'", Some("`type = 'error'` compares the character ' literally")),
-        ("type = “error”", Some("the character “ literally")),
-        ("type==error", Some("the character = literally")),
-        ("header.'to'", Some("the character ' literally")),
-        ("header.tenant!=acme", Some("the character ! literally")),
-        ("header.n>=3", Some("the character > literally")),
-        ("type=a&&header.tenant=acme", Some("the character & literally")),
-        ("type = a,b", Some("the character , literally")),
-        ("type in (a|b)", Some("the character | literally")),
+        ("header.to in (a, b*)", Some("use `matches`")),
+        ("type matches a.* and header.x-*", Some("use `matches`")),
+        ("subject = eu/* and key = a*", Some("use `matches`")),
+        ("subject = eu.#", Some("use `matches`")),
+        ("type = 'error'", Some("' has no meaning")),
+        ("type = “error”", Some("“ has no meaning")),
+        ("type==error", Some("= has no meaning")),
+        ("header.'to'", Some("' has no meaning")),
+        ("header.tenant!=acme", Some("! has no meaning")),
+        ("header.n>=3", Some("> has no meaning")),
+        ("type=a&&header.tenant=acme", Some("& has no meaning")),
+        ("type = a,b", Some(", has no meaning")),
+        ("type in (a|b)", Some("| has no meaning")),
         ("type = a and key = b and type in (b, c)", Some("no event matches both `type = a` and `type in (b, c)`")),
         ("type = a and type in (a, b) and header.to and header.to = c", None),
         ("key = o'brien and type in (\"'a'\", o'brien)", None),
-        ("subject = eu.#", Some("compares `#` literally")),
-        ("subject in (eu/*) and type matches order.* and key = order#7 and header.to", None),
+        ("key = \"a,b*\" and header.\"n>\" = \"#\"", None),
+        ("subject in (eu/*) and type matches (order.*, #.paid) and key = order#7 and header.to", None),
     ] {
-        let warnings = Filter::parse(filter).expect(filter).warnings();
-        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
-        assert!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{warnings:?}");
+        Filter::parse(filter).expect("a stored filter stays valid");
+        let message = Filter::check(filter).err().map(|error| error.to_string());
+        assert_eq!(message.is_some(), expected.is_some(), "{filter}: {message:?}");
+        assert!(message.iter().zip(expected).all(|(message, part)| message.contains(part)), "{message:?}");
     }
+    assert_eq!(Filter::check(""), Ok(()));
 }
 
 #[test]
@@ -341,7 +348,9 @@ fn fuzz_filters() {
         "type in (a, \"b,\") and key matches (a.*, #.b) and header.x matches #",
     ];
     weft_fuzz::run(&seeds.map(|seed| seed.as_bytes().to_vec()), |input| {
-        if let Ok(filter) = Filter::parse(&String::from_utf8_lossy(input)) {
+        let text = String::from_utf8_lossy(input);
+        assert!(text.is_empty() || Filter::check(&text).is_err() || Filter::parse(&text).is_ok());
+        if let Ok(filter) = Filter::parse(&text) {
             filter.matches(&event("a.b", "a", "", &[("x", "a..b")]));
             assert_eq!(Filter::parse(&filter.to_string()), Ok(filter));
         }

@@ -24,13 +24,16 @@ impl DeclaredSettings {
         DeclaredSettings { filter, ack_deadline_ms: open.ack_deadline_ms, start: open.start() }
     }
 
-    /// Returns the warnings for a consumer of `group`, or for an observer.
+    /// Returns the warnings for a consumer of `group`. An observer has none.
     pub(super) fn warnings(&self, group: Option<&Group>) -> Vec<String> {
-        let Some(group) = group else { return self.filter.iter().flat_map(Filter::warnings).collect() };
+        let Some(group) = group else { return Vec::new() };
         let Group { name, topic, ack_deadline_ms, .. } = group;
         let filter = group.settings.as_ref().and_then(|settings| Filter::of(settings).unwrap_or_default());
-        let mut warnings: Vec<String> = filter.iter().flat_map(Filter::warnings).collect();
+        let mut warnings = Vec::new();
 
+        if let Some(Err(error)) = group.settings.as_ref().map(|settings| Filter::check(settings.filter())) {
+            warnings.push(format!("group {name} of topic {topic} may skip events by mistake; correct it with `weft group configure`: {error}"));
+        }
         if let Some(declared) = &self.filter
             && !filter.as_ref().is_some_and(|filter| filter.is_equivalent(declared))
         {
@@ -123,6 +126,5 @@ mod tests {
             assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
             assert!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{warnings:?}");
         }
-        assert_eq!(DeclaredSettings::of(&filtered("key = a* and header.tenant = *")).warnings(None).len(), 2);
     }
 }

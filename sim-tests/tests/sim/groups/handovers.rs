@@ -309,3 +309,26 @@ async fn changed_filter(shared: WorkloadContext) -> turmoil::Result {
 fn a_deployment_widens_the_filter_and_an_old_worker_does_not_undo_it() {
     run_scenario(Plan::calm(4305), changed_filter);
 }
+
+#[test]
+fn a_misleading_filter_is_rejected_unless_a_restore_brings_it_back() {
+    run_scenario(Plan::calm(4320), |shared| async move {
+        let client = prepare(&shared, &[]).await?;
+        shared.phase.send_replace(Phase::Storm);
+        let groups = client.groups();
+        let quoted = GroupSettings { filter: Some("type = 'paid'".into()), ..Default::default() };
+        groups.create(TOPIC, "plain", StartAt::Earliest, GroupSettings::default()).await?;
+        let rejections = [
+            groups.create(TOPIC, "new", StartAt::Earliest, quoted.clone()).await.err(),
+            groups.configure(TOPIC, "plain", quoted.clone()).await.err(),
+            client.consumer([TOPIC], "new").filter(quoted.filter()).open().await.err(),
+            client.subscriber(TOPIC).filter(quoted.filter()).observe().await.err(),
+        ];
+        assert_eq!(rejections.map(|error| error.map(|it| it.code())), [Some(weft_sdk::ErrorCode::InvalidArgument); 4]);
+
+        groups.create(TOPIC, "old", StartAt::Earliest, GroupSettings { paused: Some(true), ..quoted.clone() }).await?;
+        groups.configure(TOPIC, "old", GroupSettings { paused: Some(false), ..quoted }).await?;
+        assert_eq!(client.consumer([TOPIC], "old").open().await?.warnings().len(), 1);
+        Ok(())
+    });
+}

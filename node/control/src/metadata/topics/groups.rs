@@ -160,6 +160,10 @@ impl TopicAdmin {
             let on = Resource::Topic(&namespace, &topic);
             self.store.check_group(caller, GroupRequest::to_create(on, &name))?;
             let owner = group_owner(&self.store.view(), caller, on, owner)?;
+            // A restore creates its groups paused, and must keep the filters that older releases accepted.
+            if let Some(settings) = settings.as_ref().filter(|settings| !settings.paused()) {
+                checks::filter(settings.filter())?;
+            }
             let registry = self.store.read().await?;
             let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
             if registry.group(TopicId(record.id), &name).is_some() {
@@ -201,8 +205,14 @@ impl TopicAdmin {
                 GroupUse::Manage
             };
             self.store.check_group(caller, GroupRequest::of(record, stored, usage))?;
-            if widen_only && let Some(changes) = &mut settings {
-                widen(changes, &stored.settings.clone().unwrap_or_default())?;
+            let stored = stored.settings.clone().unwrap_or_default();
+            if let Some(changes) = &mut settings {
+                if changes.filter != stored.filter {
+                    checks::filter(changes.filter())?;
+                }
+                if widen_only {
+                    widen(changes, &stored)?;
+                }
             }
             let command = ConfigureGroup { topic: record.id, name, settings };
             match self.store.change(caller, Command::ConfigureGroup(command)).await? {
@@ -341,8 +351,7 @@ pub(super) fn described_group(
     }
 }
 
-/// Adjusts the changes so that the group skips no event that either filter matches, and redelivers none sooner. An invalid filter
-/// stays, so that the registry rejects it.
+/// Adjusts the changes so that the group skips no event that either filter matches, and redelivers none sooner.
 fn widen(changes: &mut v1::GroupSettings, stored: &v1::GroupSettings) -> Result<(), v1::Error> {
     match (Filter::of(changes), Filter::of(stored).unwrap_or_default()) {
         (Ok(None) | Err(_), _) => {}
