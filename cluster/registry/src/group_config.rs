@@ -16,6 +16,32 @@ pub const ASIDE_EVENTS_MAX: usize = 50_000;
 /// The default period of a rate limit.
 pub const RATE_PERIOD_MS_DEFAULT: u32 = 1_000;
 
+/// The backoff that a group gets with its delivery limit, so that five deliveries outlast an outage of a minute.
+pub const LIMITED_BACKOFF: Backoff =
+    Backoff { first: Duration::from_secs(2), factor: 4, max: Duration::from_secs(600), jitter: 0.5 };
+
+/// Adds [`LIMITED_BACKOFF`] to `changes` if they give a group a delivery limit, and neither they nor its `stored` settings choose a
+/// backoff. Absent values keep their meaning in stored records, so the proposer of a command does this.
+pub fn add_default_backoff(changes: &mut GroupSettings, stored: &GroupSettings) {
+    let gains_limit = changes.max_deliveries() > 0 && stored.max_deliveries() == 0;
+    if gains_limit && !names_backoff(changes) && has_backoff(stored, Config::default().backoff) {
+        let limited = Config { backoff: LIMITED_BACKOFF, ..Config::default() }.settings();
+        changes.backoff_first_ms = limited.backoff_first_ms;
+        changes.backoff_max_ms = limited.backoff_max_ms;
+        changes.backoff_factor = limited.backoff_factor;
+    }
+}
+
+/// Whether settings specify the first delay, the maximum or the factor of the backoff.
+pub fn names_backoff(settings: &GroupSettings) -> bool {
+    settings.backoff_first_ms.or(settings.backoff_max_ms).or(settings.backoff_factor).is_some()
+}
+
+/// Whether a group with these settings has this backoff, whatever its jitter.
+pub fn has_backoff(settings: &GroupSettings, backoff: Backoff) -> bool {
+    Config::of(settings).backoff.with_jitter(backoff.jitter) == backoff
+}
+
 /// A limit on deliveries per period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
@@ -123,6 +149,33 @@ impl Config {
             order: Some(order.into()),
             paused: Some(self.paused),
             ..GroupSettings::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn five_deliveries_outlast_a_minute_unless_a_backoff_was_chosen() {
+        let none = GroupSettings::default();
+        let limit = GroupSettings { max_deliveries: Some(5), ..GroupSettings::default() };
+        let own = GroupSettings { backoff_max_ms: Some(1_000), ..GroupSettings::default() };
+        let both = GroupSettings { max_deliveries: Some(5), ..own.clone() };
+        for (changes, stored, is_added) in [
+            (&limit, &none, true),
+            (&limit, &Config::default().settings(), true),
+            (&none, &none, false),
+            (&both, &none, false),
+            (&limit, &own, false),
+            (&limit, &limit, false),
+        ] {
+            let mut resolved = changes.clone();
+            add_default_backoff(&mut resolved, stored);
+            let shortest: Duration = (0..4).map(|before| Config::of(&resolved).backoff.pause(before, 0.0)).sum();
+            assert_eq!(shortest > Duration::from_secs(60), is_added, "{changes:?} on {stored:?}");
+            assert_eq!(resolved != *changes, is_added);
         }
     }
 }

@@ -324,3 +324,26 @@ fn a_panic_in_a_rust_consumer_counts_as_a_failure() {
         Ok(())
     });
 }
+
+#[test]
+fn a_delivery_limit_brings_a_long_backoff() {
+    run_scenario(Plan::calm(7504), |shared| async move {
+        let client = connect(&shared).await;
+        client.topics().create(TOPIC, 1).await?;
+        let limit = GroupSettings { max_deliveries: Some(5), ..GroupSettings::default() };
+        let created = client.groups().create(TOPIC, "created", StartAt::Earliest, limit.clone()).await?;
+        let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
+        let configured = client.groups().configure(TOPIC, GROUP, limit).await?;
+        for group in [created, configured] {
+            let settings = group.settings.unwrap_or_default();
+            assert_eq!((settings.backoff_first_ms(), settings.backoff_factor()), (2_000, 4));
+        }
+        shared.phase.send_replace(Phase::Storm);
+
+        publish(&client, TOPIC, [timed("k", "job")]).await?;
+        consumer.next().await?.handle.nack(ms(0));
+        assert!(timeout(ms(900), consumer.next()).await.is_err(), "the first delay is at least 1 s");
+        assert_eq!(consumer.next().await?.attempt, 2);
+        Ok(())
+    });
+}

@@ -126,6 +126,7 @@ impl Fixture {
         let settings = GroupSettings {
             ack_deadline_ms: Some(ack_deadline_ms),
             max_deliveries: Some(max_deliveries),
+            backoff_first_ms: Some(100),
             ..GroupSettings::default()
         };
         self.admin.groups().create(&self.topic, GROUP, StartAt::Earliest, settings).await?;

@@ -73,9 +73,10 @@ pub(super) async fn large_result(_: &Suite, client: &DriverClient<'_>) -> Result
 }
 
 /// A handler that raises is retried and finally dead-lettered, and its key continues in order.
-pub(super) async fn crashing_handler(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
+pub(super) async fn crashing_handler(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1 })).await?;
     client.call("create_group", json!({ "topic": topic, "group": "g", "max_deliveries": 3 })).await?;
+    suite.cli(&["group", "configure", topic, "g", "--backoff", "100ms"])?;
     let events = [directed("a", "fail-attempts", "2"), directed("a", "fail-attempts", "99"), event("a", "last")];
     client.publish(topic, &events).await?;
 

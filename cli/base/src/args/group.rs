@@ -148,7 +148,7 @@ pub struct GroupFlags {
     #[arg(long, value_name = "TIME", value_parser = parse_ms)]
     pub ack_deadline: Option<u32>,
     /// Park (dead-letter) an event after this many failed deliveries, up to 10,000. 0 means no limit, the default for a
-    /// new group.
+    /// new group. A group without backoff settings then gets --backoff 2s --backoff-factor 4 --backoff-max 10m.
     #[arg(long, value_name = "COUNT")]
     pub max_deliveries: Option<u32>,
     /// Delay before redelivery after the first nack, 1ms to 1d. Default for a new group: 100ms.

@@ -3,7 +3,9 @@
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::delivery::Config;
-use weft_cluster_registry::group_config::RATE_PERIOD_MS_DEFAULT;
+use weft_cluster_registry::group_config::{
+    LIMITED_BACKOFF, RATE_PERIOD_MS_DEFAULT, add_default_backoff, has_backoff, names_backoff,
+};
 use weft_cluster_registry::registry::{State, dead_letter_topic};
 use weft_declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Text};
 use weft_declarative::{Entries, Fields, Section, check_accept, write_section};
@@ -52,11 +54,19 @@ impl Section for GroupEntry {
 
 impl GroupEntry {
     fn of(topic: &TopicRecord, group: &GroupRecord) -> GroupEntry {
+        let effective = effective(topic, group);
+        let mut settings = difference(&effective, &with_defaults(&GroupSettings::default()));
+        // With a delivery limit, an entry without a backoff stands for the limit's.
+        if effective.max_deliveries() > 0 && has_backoff(&effective, LIMITED_BACKOFF) {
+            settings = GroupSettings { backoff_first_ms: None, backoff_max_ms: None, backoff_factor: None, ..settings };
+        } else if effective.max_deliveries() > 0 && !names_backoff(&settings) {
+            settings.backoff_first_ms = effective.backoff_first_ms;
+        }
         GroupEntry {
             topic: topic.name.clone(),
             name: group.name.clone(),
             start: if group.start == StartAt::Now as u32 { StartAt::Now.into() } else { 0 },
-            settings: difference(&effective(topic, group), &with_defaults(&GroupSettings::default())),
+            settings,
         }
     }
 }
@@ -128,16 +138,22 @@ impl Resource for GroupEntry {
         let name = self.name.clone();
         check_accept(Some(&self.settings))?;
         let current = context.registry.group(TopicId(topic.id), &self.name);
+        let stored = current.map(|group| effective(topic, group)).unwrap_or_default();
         if let Err(error) = Filter::check(self.settings.filter()) {
             // A group keeps a filter that an older release accepted.
-            if current.is_none_or(|group| effective(topic, group).filter != self.settings.filter) {
+            if stored.filter != self.settings.filter {
                 return Err(invalid(error.to_string()));
             }
             context.warnings.push(error.to_string());
         }
+        let mut settings = self.settings.clone();
+        // An unchanged file leaves a group its short backoff, which older releases gave to groups with a delivery limit too.
+        if stored.max_deliveries() == 0 || !has_backoff(&stored, Config::default().backoff) {
+            add_default_backoff(&mut settings, &GroupSettings::default());
+        }
         let Some(current) = current else {
             let start = self.start.unsigned_abs();
-            let settings = Some(self.settings.clone());
+            let settings = Some(settings);
             return Ok(vec![Command::CreateGroup(CreateGroup {
                 topic: topic.id,
                 name,
@@ -151,8 +167,12 @@ impl Resource for GroupEntry {
         }
 
         // A group that an operator has paused stays paused unless the file sets `paused`.
-        let wanted = GroupSettings { paused: self.settings.paused, ..with_defaults(&self.settings) };
-        let changes = difference(&wanted, &effective(topic, current));
+        let wanted = GroupSettings { paused: self.settings.paused, ..with_defaults(&settings) };
+        let mut changes = difference(&wanted, &stored);
+        if changes.max_deliveries.is_some() {
+            // Otherwise the node would choose the backoff.
+            changes.backoff_first_ms = wanted.backoff_first_ms;
+        }
         if changes == GroupSettings::default() {
             return Ok(Vec::new());
         }

@@ -194,6 +194,21 @@ fn a_misleading_filter_is_an_error_unless_the_group_already_has_it() {
 }
 
 #[test]
+fn a_delivery_limit_brings_its_backoff_unless_the_group_already_has_a_limit() {
+    let file = "[[groups]]\ntopic = 'a'\nname = 'g'\nmax_deliveries = 5";
+    let first_delay_ms = |cluster: &Cluster| cluster.registry.groups_all().next()?.settings.as_ref()?.backoff_first_ms;
+    for mut cluster in [Cluster::with("[[topics]]\nname = 'a'"), Cluster::with_stored_group(GroupSettings::default())] {
+        assert!(!cluster.apply(file).unwrap().contains("backoff"));
+        assert_eq!(cluster.apply(file), Ok(String::new()));
+        assert_eq!(first_delay_ms(&cluster), Some(2_000));
+    }
+
+    let mut old = Cluster::with_stored_group(GroupSettings { max_deliveries: Some(5), ..GroupSettings::default() });
+    assert_eq!(old.apply(file), Ok(String::new()));
+    assert_eq!(first_delay_ms(&Cluster::with(&old.export("default"))), Some(100));
+}
+
+#[test]
 fn the_path_of_a_webhook_is_never_printed() {
     let mut cluster = Cluster::at_level(6);
     cluster.variable = None;

@@ -10,7 +10,7 @@ use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::flow;
 use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource, new_group_owner, permits};
-use weft_cluster_registry::group_config::Config;
+use weft_cluster_registry::group_config::{Config, add_default_backoff};
 use weft_cluster_registry::registry::{State, check_principal, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -153,16 +153,19 @@ impl TopicAdmin {
     ) -> BoxFuture<'a, Result<v1::Group, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let v1::CreateGroupRequest { topic, namespace, group: name, start, settings, owner } = request;
+            let v1::CreateGroupRequest { topic, namespace, group: name, start, mut settings, owner } = request;
             check(&namespace, &topic, &name)?;
             let start = checks::group_start(start)? as u32;
             checks::check_accept(settings.as_ref())?;
             let on = Resource::Topic(&namespace, &topic);
             self.store.check_group(caller, GroupRequest::to_create(on, &name))?;
             let owner = group_owner(&self.store.view(), caller, on, owner)?;
-            // A restore creates its groups paused, and must keep the filters that older releases accepted.
-            if let Some(settings) = settings.as_ref().filter(|settings| !settings.paused()) {
-                checks::filter(settings.filter())?;
+            if let Some(settings) = &mut settings {
+                // A restore creates its groups paused, and must keep the filters that older releases accepted.
+                if !settings.paused() {
+                    checks::filter(settings.filter())?;
+                }
+                add_default_backoff(settings, &v1::GroupSettings::default());
             }
             let registry = self.store.read().await?;
             let record = registry.topic(&namespace, &topic).ok_or_else(|| unknown_topic(&namespace, &topic))?;
@@ -195,8 +198,9 @@ impl TopicAdmin {
             let v1::ConfigureGroupRequest { topic, namespace, group: name, mut settings, widen_only } = request;
             check(&namespace, &topic, &name)?;
             checks::check_accept(settings.as_ref())?;
-            // This node's view may lack a newer release's change, so a comparison needs the current registry.
-            let is_usable = |registry: &State| !widen_only && find(registry, &namespace, &topic, &name).is_ok();
+            // This node's view may lack a recent change, so a comparison with the stored settings needs the current registry.
+            let compares = widen_only || settings.as_ref().is_some_and(|changes| changes.max_deliveries() > 0);
+            let is_usable = |registry: &State| !compares && find(registry, &namespace, &topic, &name).is_ok();
             let registry = self.store.with(is_usable).await?;
             let (record, stored) = find(&registry, &namespace, &topic, &name)?;
             let usage = if widen_only && settings.as_ref().is_some_and(is_declaration) {
@@ -213,6 +217,7 @@ impl TopicAdmin {
                 if widen_only {
                     widen(changes, &stored)?;
                 }
+                add_default_backoff(changes, &stored);
             }
             let command = ConfigureGroup { topic: record.id, name, settings };
             match self.store.change(caller, Command::ConfigureGroup(command)).await? {
