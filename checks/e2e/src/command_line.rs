@@ -3,6 +3,7 @@
 mod apply;
 mod bench;
 mod connection_limit;
+mod discards;
 mod files;
 mod lock;
 mod manual;
@@ -45,6 +46,7 @@ pub(crate) async fn run() -> Report {
             note(&mut report, "control characters", text::control_characters(&cluster.addresses()[0]));
             note(&mut report, "spreadsheet exports", text::spreadsheet_exports(&cluster.addresses()[0]));
             note(&mut report, "an event ID", text::event_id(&cluster.addresses()[0]));
+            note(&mut report, "discarded events", discards::need_consent(&cluster.addresses()[0]));
             note(&mut report, "Kafka offsets", offsets::kafka_offsets(&cluster.addresses()[0]));
             note(&mut report, "byte order marks", text::byte_order_marks(&cluster.addresses()[0]));
             note(&mut report, "a service that is deleted", delete_service(&cluster.addresses()[0]));

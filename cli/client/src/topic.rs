@@ -1,6 +1,5 @@
 //! `weft topic`.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
@@ -16,7 +15,8 @@ use weft_sdk::{
 };
 
 use super::owners::OwnerMonitor;
-use super::{offsets, retention};
+use super::prompt::{can_prompt, confirm};
+use super::{discards, offsets, retention};
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
@@ -46,8 +46,11 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             let sentence = format!("created topic {} with {}", topic.name, plural(topic.partitions, "partition"));
             output.print_result(&topic_json(&topic), sentence)
         }
-        Command::Configure { name, partitions, event_bytes_max, dedup_window, retention: flags } => {
+        Command::Configure { name, partitions, event_bytes_max, dedup_window, retention: flags, yes } => {
             let retention = Some(retention::from_flags(flags)).filter(|retention| *retention != Retention::default());
+            if !yes && let Some(change) = retention {
+                discards::confirm(&discards::of_retention(&client, &name, change).await?, output).await?;
+            }
             let request = ConfigureTopicRequest {
                 name: name.clone(),
                 partitions,
@@ -202,11 +205,6 @@ async fn untracked_delayed_events(client: &Client, name: &str) -> u64 {
     if is_tracked { 0 } else { description.partitions.iter().filter_map(|it| it.delayed).sum() }
 }
 
-/// There is no prompt with `--json` or without a terminal, so that scripts do not block.
-fn can_prompt(output: &Output) -> bool {
-    !output.json && std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
-}
-
 /// Asks for confirmation before deleting a topic.
 async fn confirm_delete(client: &Client, name: &str) -> Result<(), Failure> {
     let description = client.topics().describe(name).await?;
@@ -218,20 +216,6 @@ async fn confirm_delete(client: &Client, name: &str) -> Result<(), Failure> {
     let groups = plural(description.groups.len(), "consumer group");
     let question = format!("delete topic {name} with {} and {groups}?", plural(events, "event"));
     confirm(&question, &format!("topic {name} was not deleted")).await
-}
-
-/// Fails with the message `declined` unless the user answers yes.
-async fn confirm(question: &str, declined: &str) -> Result<(), Failure> {
-    eprint!("{question} [y/N] ");
-    let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await;
-    match answer {
-        Ok(Some(Ok(line))) if is_yes(&line) => Ok(()),
-        _ => Err(Failure::failed(format!("{declined}; use --yes to skip the confirmation"))),
-    }
-}
-
-fn is_yes(line: &str) -> bool {
-    matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
 
 fn topic_json(topic: &Topic) -> Value {
@@ -430,11 +414,5 @@ mod tests {
             differs(&topic, 8, 1, 0, Retention::default())
                 .contains("8 partitions and --event-bytes-max 1 instead of 1048576")
         );
-    }
-
-    #[test]
-    fn only_y_or_yes_confirms() {
-        assert!(is_yes("y\n") && is_yes(" YES "));
-        assert!(!is_yes("") && !is_yes("yep") && !is_yes("n"));
     }
 }

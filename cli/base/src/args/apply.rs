@@ -38,6 +38,9 @@ pub struct Apply {
     /// Accept new subsets that match no registered instance.
     #[arg(long)]
     pub force: bool,
+    /// Change retention and prune groups even if that discards unhandled events. Default: ask, or fail without a terminal.
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -64,6 +64,9 @@ pub enum Topic {
         dedup_window: Option<u32>,
         #[command(flatten)]
         retention: RetentionFlags,
+        /// Change the retention even if that deletes events that a group has not handled. Default: ask, or fail without a terminal.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// List topics.
     List,

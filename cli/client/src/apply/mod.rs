@@ -36,6 +36,8 @@ use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::State;
+use weft_proto::internal::v1::ConfigureTopic;
+use weft_proto::internal::v1::registry_command::Command;
 use weft_sdk::Client;
 
 pub use self::export::run as export;
@@ -47,6 +49,7 @@ use self::plan::{Change, Plan, PlanOptions};
 use self::prune::{PruneRules, group_object};
 use self::resource::{GROUPS, ROLES, TOPICS};
 use self::snapshot::{Scope, Snapshot};
+use crate::discards;
 
 /// The pause between two attempts of `--wait`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +79,13 @@ pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut 
         });
     }
     let options = PlanOptions { allow_empty_subsets: args.force, prune, environment: &|name| std::env::var(name).ok() };
-    let plan = Plan::new(&manifest, snapshot, &options)?;
+    let mut plan = Plan::new(&manifest, snapshot, &options)?;
+    if args.dry_run {
+        let discards = discards(&client, &plan).await?;
+        plan.warnings.extend(discards);
+    } else if !args.yes {
+        discards::confirm(&discards(&client, &plan).await?, output).await?;
+    }
 
     // A plan with deletions is shown before it is executed. A closed pipe is reported last, so that it cannot interrupt changes.
     let mut printed = if args.prune { print_changes(&plan.changes, &plan.warnings, output) } else { Ok(()) };
@@ -98,6 +107,28 @@ pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut 
     }
     outcome.and(printed)?;
     output.print_result(&report::to_json(&plan, args.dry_run), report::summary(&plan, args.dry_run, args.prune))
+}
+
+/// Describes the unhandled events that a plan would discard, except in the topics that it deletes.
+async fn discards(client: &Client, plan: &Plan) -> Result<Vec<String>, Failure> {
+    let mut found = Vec::new();
+    for change in &plan.changes {
+        let client = client.in_namespace(&change.object.namespace);
+        for command in &change.commands {
+            match command {
+                Command::ConfigureTopic(ConfigureTopic { name, retention: Some(retention), .. }) => {
+                    found.extend(discards::of_retention(&client, name, *retention).await?);
+                }
+                Command::DeleteGroup(delete) => {
+                    if let Some(topic) = plan.registry.topic_by_id(TopicId(delete.topic)) {
+                        found.extend(discards::of_group(&client, &topic.name, &delete.name).await?);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(found)
 }
 
 fn print_changes(changes: &[Change], warnings: &[String], output: &mut Output) -> Result<(), Failure> {

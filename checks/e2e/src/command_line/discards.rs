@@ -1,0 +1,28 @@
+//! A change that discards unhandled events needs `--yes`.
+
+use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
+use weft_e2e::cluster::weft;
+
+pub(super) fn need_consent(node: &str) -> Result<()> {
+    let run = |line: &str| weft(&[vec!["--server", node, "--namespace", "queues"], line.split(' ').collect()].concat());
+    for line in ["topic create jobs --partitions 1", "group create jobs slow", "publish jobs --key a --data 1"] {
+        run(line)?;
+    }
+    run("topic configure jobs --retention 1h --retention-bytes 1GiB")?;
+
+    let directory = TempDir::with_prefix("weft-e2e-discards-")?;
+    let file = directory.path().join("jobs.toml");
+    std::fs::write(&file, "[[topics]]\nname = 'jobs'\nretention.compacted = true")?;
+    let apply = format!("apply -f {}", file.display());
+    for (line, expected) in [
+        ("topic configure jobs --compacted", "up to 1 event that group slow has not handled"),
+        (apply.as_str(), "up to 1 event that group slow has not handled"),
+        (format!("{apply} --prune").as_str(), "group slow of topic jobs would be deleted with 1 unhandled event"),
+    ] {
+        let rejection = run(line).err().with_context(|| format!("`{line}` is accepted"))?;
+        ensure!(rejection.to_string().contains(expected), "{rejection:#}");
+    }
+    run("topic configure jobs --compacted --yes")?;
+    run(&format!("{apply} --prune --yes")).map(drop)
+}
