@@ -228,14 +228,15 @@ async def test_a_filter_that_differs_is_reported_or_applied(cluster, caplog):
     async with connect(cluster) as client:
         await client.create_topic("filtered", partitions=1)
         await client.create_group("filtered", "shipping", filter="type = placed")
-        for _ in range(2):
+        with pytest.raises(weft.WeftError, match="FAILED_PRECONDITION"):
             async with client.consume("filtered", "shipping", filter="type = paid"):
                 pass
-        assert sum("filter" in message for message in caplog.messages) == 1
         both = "type in (paid, placed)"
         for declared in (both, "type = placed"):
             async with client.consume("filtered", "shipping", filter=declared, update_group=True):
                 assert (await client.describe_group("filtered", "shipping")).group.settings.filter == both
+        async with client.consume("filtered", "shipping", filter="type = placed"):
+            assert sum("filter" in message for message in caplog.messages) == 1
 
 
 @pytest.mark.parametrize("is_replayed", [False, True])
