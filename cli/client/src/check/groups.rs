@@ -1,4 +1,4 @@
-//! Finds the consumer groups whose oldest retrying event keeps failing.
+//! Finds the groups that do not progress: their oldest retrying event keeps failing, their handler waits, or they have no members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +8,10 @@ use tokio::time::{Instant, timeout_at};
 use weft_cli_base::output::plural;
 use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
-use weft_sdk::{Client, FailingEvent, TopicDescription};
+use weft_proto::v1::KafkaGroup;
+use weft_sdk::{Client, FailingEvent, Topic, TopicDescription};
+
+use super::warnings::waiting_handlers;
 
 /// Time limit for all topics together.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +49,10 @@ pub(super) async fn check(client: &Client) -> Vec<Finding> {
     }
 
     let mut found = findings(failing);
+    match timeout_at(until, waiting_groups(client)).await {
+        Ok(waiting) => found.extend(waiting),
+        Err(_) => found.push(unchecked("the handlers and Kafka groups could not be listed in time".to_owned())),
+    }
     if unchecked_topics > 0 {
         found.push(unchecked(format!("the groups of {} could not be checked", plural(unchecked_topics, "topic"))));
     }
@@ -67,6 +74,48 @@ async fn consumed_topics(client: &Client) -> BTreeSet<(String, String)> {
         consumed.extend(topics.into_iter().map(|topic| (namespace.clone(), topic)));
     }
     consumed
+}
+
+/// Reports the handlers whose events wait, and the Kafka groups without members for which acked retention waits.
+async fn waiting_groups(client: &Client) -> Vec<Finding> {
+    let everywhere = client.in_namespace(ALL_NAMESPACES);
+    let mut topics = everywhere.topics().list().await.unwrap_or_default();
+    let mut handlers = Vec::new();
+    for namespace in topics.iter().map(|topic| &topic.namespace).collect::<BTreeSet<_>>() {
+        handlers.extend(client.in_namespace(namespace).handlers().list(None).await.unwrap_or_default());
+    }
+    let mut found = Vec::from_iter(waiting_handlers(&handlers));
+
+    topics.retain(|topic| topic.retention.is_some_and(|retention| retention.acked()));
+    if topics.is_empty() {
+        return found;
+    }
+    for group in everywhere.kafka_groups().list().await.unwrap_or_default() {
+        let is_read = |topic: &Topic| topic.namespace == group.namespace && group.topics.contains(&topic.name);
+        if group.members == 0
+            && found.len() < LISTED_MAX
+            && topics.iter().any(is_read)
+            && let Ok(described) = client.in_namespace(&group.namespace).kafka_groups().describe(&group.name).await
+        {
+            found.extend(idle_kafka_group(&described, &topics));
+        }
+    }
+    found
+}
+
+/// Reports a Kafka group without members if it has unread events in one of the topics with acked retention.
+fn idle_kafka_group(group: &KafkaGroup, acked_topics: &[Topic]) -> Option<Finding> {
+    let KafkaGroup { name, namespace, offsets, .. } = group;
+    let is_acked = |name: &str| acked_topics.iter().any(|topic| topic.namespace == *namespace && topic.name == name);
+    let topic = &offsets.iter().find(|offset| offset.lag() > 0 && is_acked(&offset.topic))?.topic;
+    Some(Finding {
+        about: "groups",
+        verdict: Verdict::Warn,
+        message: format!(
+            "Kafka group {name} has no members; its unread events in topic {topic} are deleted after 7 days without a commit"
+        ),
+        remedy: format!("start its consumers, or run `weft group kafka delete {name} --namespace {namespace}`"),
+    })
 }
 
 /// Omits paused groups, whose events are not retried.
@@ -115,7 +164,8 @@ fn unchecked(message: String) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use weft_sdk::{Group, GroupDescription, GroupSettings, Topic};
+    use weft_proto::v1::KafkaGroupOffset;
+    use weft_sdk::{Group, GroupDescription, GroupSettings};
 
     use super::*;
 
@@ -140,6 +190,16 @@ mod tests {
         let [Finding { verdict: Verdict::Bad, message, remedy, .. }] = &found[..] else { panic!("{found:?}") };
         assert_eq!(message, "event 3/17 of topic orders has failed 6 times in group billing");
         assert_eq!(remedy, "weft group pending list orders billing --failed --namespace eu");
+    }
+
+    #[test]
+    fn reports_an_idle_kafka_group_only_for_unread_events_under_acked_retention() {
+        let acked = [Topic { name: "jobs".into(), ..Topic::default() }];
+        for (topic, lag, is_reported) in [("jobs", 1, true), ("jobs", 0, false), ("clicks", 1, false)] {
+            let offsets = vec![KafkaGroupOffset { topic: topic.into(), lag: Some(lag), ..KafkaGroupOffset::default() }];
+            let group = KafkaGroup { offsets, ..KafkaGroup::default() };
+            assert_eq!(idle_kafka_group(&group, &acked).is_some(), is_reported, "{topic} with lag {lag}");
+        }
     }
 
     #[test]

@@ -106,8 +106,6 @@ async fn services(target: &Target) -> Vec<Finding> {
     findings.extend(edges.iter().flat_map(check_edges));
     let services = client.in_namespace(ALL_NAMESPACES).services().list().await.unwrap_or_default();
     findings.extend(warnings::unassigned_slots(&services));
-    let handlers = client.in_namespace(ALL_NAMESPACES).handlers().list(None).await.unwrap_or_default();
-    findings.extend(warnings::waiting_handlers(&handlers));
     findings
 }
 
