@@ -124,6 +124,8 @@ features! {
     PodAgents = 6,
     /// A restore creates many topics in one commit.
     BatchedRestores = 6,
+    /// The offsets of an idle Kafka group do not expire. Older replicas would delete them.
+    LastingKafkaOffsets = 7,
     /// A data directory records the files that it must contain, and their lengths.
     RecordedFiles = 7,
     /// An opaque token does not select the record of an idempotency key. Older nodes would not find the record.

@@ -72,14 +72,15 @@ impl Coordinator {
         coordinator
     }
 
-    /// Returns the command that evicts idle groups, and their number, if the shard is nearly full.
-    pub fn eviction(&self, store: &GroupStore) -> Option<(KafkaGroupCommand, usize)> {
+    /// Returns the command that evicts idle groups, and their number, if the shard is nearly full. `keeps_offsets` is as for
+    /// [`GroupStore::expiry`].
+    pub fn eviction(&self, store: &GroupStore, keeps_offsets: bool) -> Option<(KafkaGroupCommand, usize)> {
         let evicted = store.evictions();
         if evicted.is_empty() {
             return None;
         }
         let count = evicted.len();
-        let command = Some(Command::Expire(KafkaExpire { evicted, ..KafkaExpire::default() }));
+        let command = Some(Command::Expire(KafkaExpire { evicted, keeps_offsets, ..KafkaExpire::default() }));
         Some((KafkaGroupCommand { epoch: self.epoch.0, command, ..KafkaGroupCommand::default() }, count))
     }
 

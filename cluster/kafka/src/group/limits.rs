@@ -77,7 +77,8 @@ pub const HEARTBEAT_INTERVAL_MS: u32 = 5_000;
 /// The heartbeat interval of a member that waits for partitions. Nobody consumes a released partition until that heartbeat.
 pub(super) const WAITING_HEARTBEAT_INTERVAL_MS: u32 = 500;
 
-/// How long a group without members keeps its offsets after its last commit or member, in log time.
+/// How long a group without members holds acked retention after its last commit or member, in log time. Below feature level 7, its
+/// offsets expire then.
 pub const OFFSETS_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 /// How long a group with neither members nor offsets is kept, in log time.
 pub(super) const UNUSED_RETENTION_MS: i64 = 10 * 60_000;

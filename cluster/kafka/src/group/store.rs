@@ -48,9 +48,15 @@ impl StoredGroup {
         self.membership.is_empty()
     }
 
-    fn has_expired(&self, now: Millis) -> bool {
-        let retention_ms = if self.offsets.is_empty() { UNUSED_RETENTION_MS } else { OFFSETS_RETENTION_MS };
-        self.is_idle() && now.0.saturating_sub(self.active.0) >= retention_ms
+    fn has_been_idle(&self, duration_ms: i64, now: Millis) -> bool {
+        self.is_idle() && now.0.saturating_sub(self.active.0) >= duration_ms
+    }
+
+    fn has_expired(&self, now: Millis, keeps_offsets: bool) -> bool {
+        if self.offsets.is_empty() {
+            return self.has_been_idle(UNUSED_RETENTION_MS, now);
+        }
+        !keeps_offsets && self.has_been_idle(OFFSETS_RETENTION_MS, now)
     }
 
     fn remember(&mut self, principal: String) {
@@ -132,15 +138,31 @@ impl GroupStore {
         self.groups.iter().map(|(key, group)| (group.listing(key), group.offsets.list())).collect()
     }
 
-    /// Returns the command that removes expired groups and the offsets of deleted topics, if there are any.
-    pub fn expiry(&self, epoch: Epoch, now: Millis, is_deleted: &dyn Fn(TopicId) -> bool) -> Option<KafkaGroupCommand> {
+    /// Returns whether a group has had neither a member nor a commit for [`OFFSETS_RETENTION_MS`].
+    pub fn is_abandoned(&self, namespace: &str, group: &str, now: Millis) -> bool {
+        let key = GroupKey { namespace: namespace.to_owned(), group: group.to_owned() };
+        self.groups.get(&key).is_some_and(|group| group.has_been_idle(OFFSETS_RETENTION_MS, now))
+    }
+
+    /// Returns the command that removes expired groups and the offsets of deleted topics, if there are any. With `keeps_offsets`,
+    /// only groups without offsets expire.
+    pub fn expiry(
+        &self,
+        epoch: Epoch,
+        now: Millis,
+        keeps_offsets: bool,
+        is_deleted: &dyn Fn(TopicId) -> bool,
+    ) -> Option<KafkaGroupCommand> {
         let topics = self.groups.values().flat_map(|group| group.offsets.topics());
         let deleted: BTreeSet<u32> = topics.filter(|topic| is_deleted(*topic)).map(|topic| topic.0).collect();
-        if deleted.is_empty() && !self.groups.values().any(|group| group.has_expired(now)) {
+        if deleted.is_empty() && !self.groups.values().any(|group| group.has_expired(now, keeps_offsets)) {
             return None;
         }
-        let command =
-            Some(Command::Expire(KafkaExpire { deleted_topics: deleted.into_iter().collect(), evicted: Vec::new() }));
+        let command = Some(Command::Expire(KafkaExpire {
+            deleted_topics: deleted.into_iter().collect(),
+            evicted: Vec::new(),
+            keeps_offsets,
+        }));
         Some(KafkaGroupCommand { epoch: epoch.0, command, ..KafkaGroupCommand::default() })
     }
 
@@ -304,7 +326,7 @@ impl GroupStore {
         let deleted: BTreeSet<TopicId> = expire.deleted_topics.iter().copied().map(TopicId).collect();
         for (key, mut group) in std::mem::take(self).groups {
             group.offsets.delete_topics(&deleted);
-            if !group.has_expired(now) {
+            if !group.has_expired(now, expire.keeps_offsets) {
                 self.insert(key, group);
             }
         }

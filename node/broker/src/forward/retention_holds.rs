@@ -1,7 +1,8 @@
 //! Tells shard leaders which events readers on other shards still need, so that acked retention keeps them.
 //!
-//! A Kafka group that has an offset in a topic needs all events of that topic that it has not committed. A dead letter can refer to a
-//! file, so a topic with files keeps its events while one of its groups has unresolved dead letters.
+//! A Kafka group that has an offset in a topic needs all events of that topic that it has not committed, until it has been idle for 7
+//! days. A dead letter can refer to a file, so a topic with files keeps its events while one of its groups has unresolved dead
+//! letters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,7 +48,7 @@ impl Forwarder {
 
     /// Lowers the limits of all queries.
     async fn apply_holds(&self, round: &mut [HoldQuery]) -> Result<(), Error> {
-        let query = KafkaListQuery { with_offsets: true, ..KafkaListQuery::default() };
+        let query = KafkaListQuery { with_offsets: true, omits_abandoned: true, ..KafkaListQuery::default() };
         for group in self.kafka_groups(query, TIMEOUT).await? {
             let committed = committed_offsets(&group);
             for (id, limit) in round.iter_mut().flat_map(|query| &mut query.limits) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::Epoch;
 use weft_cluster_events::rejections;
@@ -175,11 +176,17 @@ impl<'a> Driver<'a> {
         let view = self.replica.shared.view();
         let previous = self.replica.state().shard.log_time();
         let now = self.replica.retention_time(previous);
-        self.replica.state().shard.kafka_groups().expiry(self.epoch, now, &|topic| view.registry.topic_gone(topic))
+        let keeps_offsets = view.registry.supports(Feature::LastingKafkaOffsets);
+        self.replica
+            .state()
+            .shard
+            .kafka_groups()
+            .expiry(self.epoch, now, keeps_offsets, &|topic| view.registry.topic_gone(topic))
     }
 
     fn eviction(&self) -> Option<KafkaGroupCommand> {
-        let (command, groups) = self.coordinator.eviction(self.replica.state().shard.kafka_groups())?;
+        let keeps_offsets = self.replica.shared.view().registry.supports(Feature::LastingKafkaOffsets);
+        let (command, groups) = self.coordinator.eviction(self.replica.state().shard.kafka_groups(), keeps_offsets)?;
         tracing::warn!(shard = %self.replica.shard, groups, "evicting the longest-idle Kafka groups with their offsets");
         weft_host::capacity::reached(
             "kafka_groups_retained_max",

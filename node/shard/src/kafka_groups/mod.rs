@@ -138,6 +138,12 @@ fn listings(replica: &ShardReplica, query: &KafkaListQuery) -> Vec<KafkaGroupLis
     }
     let mut groups = replica.state().shard.kafka_groups().list_with_offsets();
     groups.retain(|(listing, _)| query.namespace.as_ref().is_none_or(|namespace| *namespace == listing.namespace));
+    if query.omits_abandoned {
+        let previous = replica.state().shard.log_time();
+        let now = replica.log_time(previous);
+        let state = replica.state();
+        groups.retain(|(listing, _)| !state.shard.kafka_groups().is_abandoned(&listing.namespace, &listing.group, now));
+    }
     let with_offsets = |(listing, mut offsets): (KafkaGroupListing, Vec<KafkaOffset>)| {
         offsets.iter_mut().for_each(|offset| offset.metadata.clear());
         KafkaGroupListing { offsets, ..listing }

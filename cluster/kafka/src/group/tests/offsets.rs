@@ -19,7 +19,7 @@ fn delete_group() -> Request {
 /// Returns whether anything had to expire.
 fn expire(shard: &mut Shard, deleted: &[TopicId]) -> bool {
     let now = Millis(i64::try_from(shard.elapsed_ms).unwrap());
-    let command = shard.store.expiry(Epoch(shard.term), now, &|topic| deleted.contains(&topic));
+    let command = shard.store.expiry(Epoch(shard.term), now, false, &|topic| deleted.contains(&topic));
     command.map(|command| shard.apply(command).unwrap()).is_some()
 }
 
@@ -116,7 +116,7 @@ fn a_group_is_deleted_only_without_members() {
 }
 
 #[test]
-fn offsets_expire_seven_days_after_the_last_member_or_commit() {
+fn below_level_7_offsets_expire_seven_days_after_the_last_member_or_commit() {
     let mut shard = Shard::stable(&[first_join("a")]);
     shard.call(commit(member("a", 1), vec![offset(0, 5)]));
     shard.elapsed_ms += 30 * DAY_MS;
@@ -131,6 +131,24 @@ fn offsets_expire_seven_days_after_the_last_member_or_commit() {
     assert!(!expire(&mut shard, &[]));
     shard.advance(1);
     assert!(expire(&mut shard, &[]));
+    assert_eq!(shard.store, GroupStore::default());
+}
+
+#[test]
+fn an_abandoned_group_keeps_its_offsets_until_their_topics_are_deleted() {
+    let mut shard = Shard::new();
+    shard.call(standalone(vec![offset(0, 5), KafkaOffset { topic: 4, ..offset(0, 7) }]));
+    shard.advance(7 * DAY_MS);
+    let epoch = Epoch(shard.term);
+    let now = Millis(i64::try_from(shard.elapsed_ms).unwrap());
+    assert_eq!([now.0 - 1, now.0].map(|ms| shard.store.is_abandoned("default", "billing", Millis(ms))), [false, true]);
+    assert_eq!(shard.store.expiry(epoch, now, true, &|_| false), None);
+
+    let command = shard.store.expiry(epoch, now, true, &|topic| topic == TopicId(1)).unwrap();
+    weft_fuzz::golden("kafka-expiry-keeps-offsets", &prost::Message::encode_to_vec(&command));
+    shard.apply(command).unwrap();
+    assert_eq!(shard.offsets(), [7]);
+    shard.apply(shard.store.expiry(epoch, now, true, &|_| true).unwrap()).unwrap();
     assert_eq!(shard.store, GroupStore::default());
 }
 
