@@ -159,7 +159,7 @@ impl Resource for GroupEntry {
                 name,
                 start,
                 settings,
-                ack_deadline_ms: 0,
+                ..CreateGroup::default()
             })]);
         };
         if self.start != 0 && self.start.unsigned_abs() != current.start {

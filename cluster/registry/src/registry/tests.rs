@@ -138,7 +138,7 @@ fn delete(name: &str) -> Command {
 }
 
 fn group(topic: u32, name: &str) -> Command {
-    Command::CreateGroup(CreateGroup { topic, name: name.into(), start: 0, settings: None, ack_deadline_ms: 0 })
+    Command::CreateGroup(CreateGroup { topic, name: name.into(), start: 0, settings: None, ..CreateGroup::default() })
 }
 
 fn producer(name: &str) -> Command {
@@ -356,7 +356,7 @@ fn groups_and_producers_keep_their_ids() {
     assert_ne!(record.id, gone.id, "another group of the same name");
     assert_eq!((record.id, record.start), (2, 1));
     let settings = |ms| Some(GroupSettings { ack_deadline_ms: Some(ms), ..GroupSettings::default() });
-    let other = CreateGroup { topic: 1, name: "g".into(), start: 2, settings: settings(500), ack_deadline_ms: 0 };
+    let other = CreateGroup { topic: 1, name: "g".into(), start: 2, settings: settings(500), ..CreateGroup::default() };
     assert_eq!(log.ok(Command::CreateGroup(other.clone())), Some(Outcome::Group(record)), "as it is");
     let wrong = CreateGroup { name: "h".into(), start: 3, ..other.clone() };
     log.refused_with(Command::CreateGroup(wrong), ErrorCode::InvalidArgument, "start is 3");

@@ -94,7 +94,7 @@ fn commands() -> Vec<Command> {
             name: "g".into(),
             start: 1,
             settings: Some(settings()),
-            ack_deadline_ms: 0,
+            ..CreateGroup::default()
         }),
         Command::ConfigureGroup(ConfigureGroup { topic: 1, name: "g".into(), settings: Some(settings()) }),
         plan(2, &[(1, &[9, 8])]),

@@ -21,7 +21,7 @@ fn webhook() -> HandlerRecord {
 }
 
 fn rebind(handler: Option<HandlerRecord>, instead_of: Option<HandlerRecord>) -> Command {
-    Command::BindHandler(BindHandler { topic: 1, group: "g".into(), handler, instead_of, signing_keys: None })
+    Command::BindHandler(BindHandler { topic: 1, group: "g".into(), handler, instead_of, ..BindHandler::default() })
 }
 
 fn signed(handler: HandlerRecord, keys: &[&[u8]]) -> Command {
@@ -30,8 +30,8 @@ fn signed(handler: HandlerRecord, keys: &[&[u8]]) -> Command {
         topic: 1,
         group: "g".into(),
         handler: Some(handler),
-        instead_of: None,
         signing_keys,
+        ..BindHandler::default()
     })
 }
 

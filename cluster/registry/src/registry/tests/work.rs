@@ -90,7 +90,7 @@ fn parks(topic: u32, into: &str) -> Command {
         name: "g".into(),
         start: 0,
         settings: Some(settings),
-        ack_deadline_ms: 0,
+        ..CreateGroup::default()
     })
 }
 
