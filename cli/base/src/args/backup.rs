@@ -19,7 +19,7 @@ const LOCATIONS: &str = "A backup location is a directory or s3://BUCKET/PREFIX.
 pub struct RecoveryPurpose {
     /// This cluster replaces the original: handlers, schedules and queued calls run at once. A promotion also makes a Weft
     /// source read-only as soon as `weft mirror run` can reach it.
-    #[arg(long, alias = "fence")]
+    #[arg(long)]
     pub takeover: bool,
     /// The original stays in service: leave it alone, and start as with --paused.
     #[arg(long, conflicts_with = "takeover")]
