@@ -1,6 +1,6 @@
 //! Removes the secrets that topics hold: callers' credentials in durable calls, and keys in the URLs of webhooks.
 
-use weft_common::address::{LEFT_OUT, redact_url};
+use weft_common::address::{LEFT_OUT, redact_webhook};
 use weft_common::call_topics::holds_calls;
 use weft_proto::v1::Handler;
 
@@ -18,11 +18,8 @@ impl Topic {
     pub(crate) fn redact_webhooks(&mut self) -> Result<(), Error> {
         for saved in self.groups.iter_mut().filter_map(|group| group.handler.as_mut()) {
             let handler: Handler = read(saved).map_err(Error::Damaged)?;
-            if let Some((scheme, rest)) = handler.service.split_once("://") {
-                let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-                let service = redact_url(&format!("{scheme}://{authority}/{LEFT_OUT}"));
-                *saved = write(&Handler { service, problem: String::new(), ..handler });
-            }
+            // The problem can quote the URL.
+            *saved = write(&Handler { service: redact_webhook(&handler.service), problem: String::new(), ..handler });
         }
         Ok(())
     }
