@@ -28,7 +28,7 @@ const (
 	Permission_PERMISSION_UNSPECIFIED Permission = 0
 	// Publish to topics, directly or through schedules.
 	Permission_PERMISSION_PUBLISH Permission = 1
-	// Observe topics, and consume from, create, change and delete their groups.
+	// Observe topics, create groups, and consume from, change and delete one's own groups. See `Role.groups`.
 	Permission_PERMISSION_SUBSCRIBE Permission = 2
 	// Call services.
 	Permission_PERMISSION_CALL Permission = 3
@@ -41,6 +41,9 @@ const (
 	Permission_PERMISSION_TAP Permission = 6
 	// Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
 	Permission_PERMISSION_SERVE Permission = 7
+	// Read a topic's events and keys without a group, which changes nothing. PERMISSION_SUBSCRIBE includes it. Requires
+	// feature level 7.
+	Permission_PERMISSION_READ Permission = 8
 )
 
 // Enum value maps for Permission.
@@ -54,6 +57,7 @@ var (
 		5: "PERMISSION_ADMIN",
 		6: "PERMISSION_TAP",
 		7: "PERMISSION_SERVE",
+		8: "PERMISSION_READ",
 	}
 	Permission_value = map[string]int32{
 		"PERMISSION_UNSPECIFIED": 0,
@@ -64,6 +68,7 @@ var (
 		"PERMISSION_ADMIN":       5,
 		"PERMISSION_TAP":         6,
 		"PERMISSION_SERVE":       7,
+		"PERMISSION_READ":        8,
 	}
 )
 
@@ -161,7 +166,10 @@ type Role struct {
 	Methods []string `protobuf:"bytes,6,rep,name=methods,proto3" json:"methods,omitempty"`
 	// A trial role grants nothing. Nodes record the permitted requests of its holders that their trial roles alone would
 	// not allow, and `Traffic.ListTrialDenials` returns them.
-	Trial         bool `protobuf:"varint,7,opt,name=trial,proto3" json:"trial,omitempty"`
+	Trial bool `protobuf:"varint,7,opt,name=trial,proto3" json:"trial,omitempty"`
+	// Patterns of the consumer groups that the `subscribe` permission covers on the role's topics, whoever has created them.
+	// Without such a pattern, a group belongs to its creator. Requires feature level 7.
+	Groups        []string `protobuf:"bytes,8,rep,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -245,6 +253,94 @@ func (x *Role) GetTrial() bool {
 	return false
 }
 
+func (x *Role) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+type SetAccessModeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether access control is on. Required.
+	Enforced      *bool `protobuf:"varint,1,opt,name=enforced,proto3,oneof" json:"enforced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetAccessModeRequest) Reset() {
+	*x = SetAccessModeRequest{}
+	mi := &file_weft_v1_access_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetAccessModeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetAccessModeRequest) ProtoMessage() {}
+
+func (x *SetAccessModeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetAccessModeRequest.ProtoReflect.Descriptor instead.
+func (*SetAccessModeRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SetAccessModeRequest) GetEnforced() bool {
+	if x != nil && x.Enforced != nil {
+		return *x.Enforced
+	}
+	return false
+}
+
+type SetAccessModeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetAccessModeResponse) Reset() {
+	*x = SetAccessModeResponse{}
+	mi := &file_weft_v1_access_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetAccessModeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetAccessModeResponse) ProtoMessage() {}
+
+func (x *SetAccessModeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetAccessModeResponse.ProtoReflect.Descriptor instead.
+func (*SetAccessModeResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{2}
+}
+
 type ListRolesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Maximum number of results. 0, the default, returns all of them.
@@ -257,7 +353,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[1]
+	mi := &file_weft_v1_access_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -269,7 +365,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[1]
+	mi := &file_weft_v1_access_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -282,7 +378,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{1}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListRolesRequest) GetPageSize() uint32 {
@@ -310,7 +406,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[2]
+	mi := &file_weft_v1_access_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -322,7 +418,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[2]
+	mi := &file_weft_v1_access_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -335,7 +431,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{2}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ListRolesResponse) GetRoles() []*Role {
@@ -361,7 +457,7 @@ type DeleteRoleRequest struct {
 
 func (x *DeleteRoleRequest) Reset() {
 	*x = DeleteRoleRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[3]
+	mi := &file_weft_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -373,7 +469,7 @@ func (x *DeleteRoleRequest) String() string {
 func (*DeleteRoleRequest) ProtoMessage() {}
 
 func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[3]
+	mi := &file_weft_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -386,7 +482,7 @@ func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRoleRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DeleteRoleRequest) GetName() string {
@@ -404,7 +500,7 @@ type DeleteRoleResponse struct {
 
 func (x *DeleteRoleResponse) Reset() {
 	*x = DeleteRoleResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[4]
+	mi := &file_weft_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -416,7 +512,7 @@ func (x *DeleteRoleResponse) String() string {
 func (*DeleteRoleResponse) ProtoMessage() {}
 
 func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[4]
+	mi := &file_weft_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -429,7 +525,7 @@ func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRoleResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{6}
 }
 
 // The assignment of a role.
@@ -445,7 +541,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_weft_v1_access_proto_msgTypes[5]
+	mi := &file_weft_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -457,7 +553,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[5]
+	mi := &file_weft_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -470,7 +566,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Grant) GetRole() string {
@@ -495,7 +591,7 @@ type RevokeRoleResponse struct {
 
 func (x *RevokeRoleResponse) Reset() {
 	*x = RevokeRoleResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[6]
+	mi := &file_weft_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -507,7 +603,7 @@ func (x *RevokeRoleResponse) String() string {
 func (*RevokeRoleResponse) ProtoMessage() {}
 
 func (x *RevokeRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[6]
+	mi := &file_weft_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -520,7 +616,7 @@ func (x *RevokeRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRoleResponse.ProtoReflect.Descriptor instead.
 func (*RevokeRoleResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 type ListGrantsRequest struct {
@@ -535,7 +631,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[7]
+	mi := &file_weft_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -547,7 +643,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[7]
+	mi := &file_weft_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -560,7 +656,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListGrantsRequest) GetPageSize() uint32 {
@@ -588,7 +684,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[8]
+	mi := &file_weft_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -600,7 +696,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[8]
+	mi := &file_weft_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -613,7 +709,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -644,7 +740,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[9]
+	mi := &file_weft_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +752,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[9]
+	mi := &file_weft_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +765,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateTokenRequest) GetPrincipal() string {
@@ -704,7 +800,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[10]
+	mi := &file_weft_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -716,7 +812,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[10]
+	mi := &file_weft_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -729,7 +825,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateTokenResponse) GetToken() *Token {
@@ -762,7 +858,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_weft_v1_access_proto_msgTypes[11]
+	mi := &file_weft_v1_access_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -774,7 +870,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[11]
+	mi := &file_weft_v1_access_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -787,7 +883,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Token) GetId() string {
@@ -837,7 +933,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[12]
+	mi := &file_weft_v1_access_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -849,7 +945,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[12]
+	mi := &file_weft_v1_access_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -862,7 +958,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListTokensRequest) GetPageSize() uint32 {
@@ -890,7 +986,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[13]
+	mi := &file_weft_v1_access_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -902,7 +998,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[13]
+	mi := &file_weft_v1_access_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -915,7 +1011,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListTokensResponse) GetTokens() []*Token {
@@ -944,7 +1040,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[14]
+	mi := &file_weft_v1_access_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -956,7 +1052,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[14]
+	mi := &file_weft_v1_access_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -969,7 +1065,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RevokeTokenRequest) GetId() string {
@@ -994,7 +1090,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[15]
+	mi := &file_weft_v1_access_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1006,7 +1102,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[15]
+	mi := &file_weft_v1_access_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1019,7 +1115,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{17}
 }
 
 // A principal that authenticates with a password.
@@ -1037,7 +1133,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_weft_v1_access_proto_msgTypes[16]
+	mi := &file_weft_v1_access_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +1145,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[16]
+	mi := &file_weft_v1_access_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1158,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *User) GetName() string {
@@ -1099,7 +1195,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[17]
+	mi := &file_weft_v1_access_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1207,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[17]
+	mi := &file_weft_v1_access_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1220,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -1160,7 +1256,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[18]
+	mi := &file_weft_v1_access_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1268,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[18]
+	mi := &file_weft_v1_access_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1281,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListUsersRequest) GetPageSize() uint32 {
@@ -1213,7 +1309,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[19]
+	mi := &file_weft_v1_access_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1321,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[19]
+	mi := &file_weft_v1_access_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1334,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -1264,7 +1360,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[20]
+	mi := &file_weft_v1_access_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1276,7 +1372,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[20]
+	mi := &file_weft_v1_access_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1289,7 +1385,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -1307,7 +1403,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[21]
+	mi := &file_weft_v1_access_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1319,7 +1415,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[21]
+	mi := &file_weft_v1_access_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1332,7 +1428,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{23}
 }
 
 // Verifies a password. A client cannot authenticate with it, but its holder can test guesses of the password.
@@ -1350,7 +1446,7 @@ type ScramCredential struct {
 
 func (x *ScramCredential) Reset() {
 	*x = ScramCredential{}
-	mi := &file_weft_v1_access_proto_msgTypes[22]
+	mi := &file_weft_v1_access_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1458,7 @@ func (x *ScramCredential) String() string {
 func (*ScramCredential) ProtoMessage() {}
 
 func (x *ScramCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[22]
+	mi := &file_weft_v1_access_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1471,7 @@ func (x *ScramCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScramCredential.ProtoReflect.Descriptor instead.
 func (*ScramCredential) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ScramCredential) GetMechanism() ScramMechanism {
@@ -1432,7 +1528,7 @@ type SavedUser struct {
 
 func (x *SavedUser) Reset() {
 	*x = SavedUser{}
-	mi := &file_weft_v1_access_proto_msgTypes[23]
+	mi := &file_weft_v1_access_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +1540,7 @@ func (x *SavedUser) String() string {
 func (*SavedUser) ProtoMessage() {}
 
 func (x *SavedUser) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[23]
+	mi := &file_weft_v1_access_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +1553,7 @@ func (x *SavedUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedUser.ProtoReflect.Descriptor instead.
 func (*SavedUser) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SavedUser) GetId() uint64 {
@@ -1503,7 +1599,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[24]
+	mi := &file_weft_v1_access_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1611,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[24]
+	mi := &file_weft_v1_access_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1624,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{26}
 }
 
 type SavedUsers struct {
@@ -1544,7 +1640,7 @@ type SavedUsers struct {
 
 func (x *SavedUsers) Reset() {
 	*x = SavedUsers{}
-	mi := &file_weft_v1_access_proto_msgTypes[25]
+	mi := &file_weft_v1_access_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1652,7 @@ func (x *SavedUsers) String() string {
 func (*SavedUsers) ProtoMessage() {}
 
 func (x *SavedUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[25]
+	mi := &file_weft_v1_access_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1665,7 @@ func (x *SavedUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedUsers.ProtoReflect.Descriptor instead.
 func (*SavedUsers) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SavedUsers) GetUsers() []*SavedUser {
@@ -1601,7 +1697,7 @@ type RestoreUsersResponse struct {
 
 func (x *RestoreUsersResponse) Reset() {
 	*x = RestoreUsersResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[26]
+	mi := &file_weft_v1_access_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1613,7 +1709,7 @@ func (x *RestoreUsersResponse) String() string {
 func (*RestoreUsersResponse) ProtoMessage() {}
 
 func (x *RestoreUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[26]
+	mi := &file_weft_v1_access_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1626,7 +1722,7 @@ func (x *RestoreUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreUsersResponse.ProtoReflect.Descriptor instead.
 func (*RestoreUsersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{28}
 }
 
 // Resource and rate limits of a namespace; 0 means no limit. Rate and connection limits are cluster-wide: each node
@@ -1653,7 +1749,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_weft_v1_access_proto_msgTypes[27]
+	mi := &file_weft_v1_access_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1665,7 +1761,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[27]
+	mi := &file_weft_v1_access_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1678,7 +1774,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Quota) GetNamespace() string {
@@ -1735,7 +1831,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[28]
+	mi := &file_weft_v1_access_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1843,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[28]
+	mi := &file_weft_v1_access_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +1856,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListQuotasRequest) GetPageSize() uint32 {
@@ -1788,7 +1884,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[29]
+	mi := &file_weft_v1_access_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +1896,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[29]
+	mi := &file_weft_v1_access_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +1909,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -1834,7 +1930,7 @@ var File_weft_v1_access_proto protoreflect.FileDescriptor
 
 const file_weft_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x14weft/v1/access.proto\x12\aweft.v1\"\xcb\x01\n" +
+	"\x14weft/v1/access.proto\x12\aweft.v1\"\xe3\x01\n" +
 	"\x04Role\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x06allows\x18\x02 \x03(\x0e2\x13.weft.v1.PermissionR\x06allows\x12\x1e\n" +
@@ -1844,7 +1940,12 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"\x06topics\x18\x04 \x03(\tR\x06topics\x12\x1a\n" +
 	"\bservices\x18\x05 \x03(\tR\bservices\x12\x18\n" +
 	"\amethods\x18\x06 \x03(\tR\amethods\x12\x14\n" +
-	"\x05trial\x18\a \x01(\bR\x05trial\"N\n" +
+	"\x05trial\x18\a \x01(\bR\x05trial\x12\x16\n" +
+	"\x06groups\x18\b \x03(\tR\x06groups\"D\n" +
+	"\x14SetAccessModeRequest\x12\x1f\n" +
+	"\benforced\x18\x01 \x01(\bH\x00R\benforced\x88\x01\x01B\v\n" +
+	"\t_enforced\"\x17\n" +
+	"\x15SetAccessModeResponse\"N\n" +
 	"\x10ListRolesRequest\x12\x1b\n" +
 	"\tpage_size\x18\x0e \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
@@ -1950,7 +2051,7 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"page_token\x18\x0f \x01(\tR\tpageToken\"d\n" +
 	"\x12ListQuotasResponse\x12&\n" +
 	"\x06quotas\x18\x01 \x03(\v2\x0e.weft.v1.QuotaR\x06quotas\x12&\n" +
-	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken*\xc8\x01\n" +
+	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken*\xdd\x01\n" +
 	"\n" +
 	"Permission\x12\x1a\n" +
 	"\x16PERMISSION_UNSPECIFIED\x10\x00\x12\x16\n" +
@@ -1960,11 +2061,12 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"\x13PERMISSION_REGISTER\x10\x04\x12\x14\n" +
 	"\x10PERMISSION_ADMIN\x10\x05\x12\x12\n" +
 	"\x0ePERMISSION_TAP\x10\x06\x12\x14\n" +
-	"\x10PERMISSION_SERVE\x10\a*k\n" +
+	"\x10PERMISSION_SERVE\x10\a\x12\x13\n" +
+	"\x0fPERMISSION_READ\x10\b*k\n" +
 	"\x0eScramMechanism\x12\x1f\n" +
 	"\x1bSCRAM_MECHANISM_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17SCRAM_MECHANISM_SHA_256\x10\x01\x12\x1b\n" +
-	"\x17SCRAM_MECHANISM_SHA_512\x10\x022\xfc\a\n" +
+	"\x17SCRAM_MECHANISM_SHA_512\x10\x022\xcc\b\n" +
 	"\x06Access\x12'\n" +
 	"\aSetRole\x12\r.weft.v1.Role\x1a\r.weft.v1.Role\x12B\n" +
 	"\tListRoles\x12\x19.weft.v1.ListRolesRequest\x1a\x1a.weft.v1.ListRolesResponse\x12E\n" +
@@ -1984,7 +2086,8 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"DeleteUser\x12\x1a.weft.v1.DeleteUserRequest\x1a\x1b.weft.v1.DeleteUserResponse\x12?\n" +
 	"\vExportUsers\x12\x1b.weft.v1.ExportUsersRequest\x1a\x13.weft.v1.SavedUsers\x12B\n" +
-	"\fRestoreUsers\x12\x13.weft.v1.SavedUsers\x1a\x1d.weft.v1.RestoreUsersResponse\x12*\n" +
+	"\fRestoreUsers\x12\x13.weft.v1.SavedUsers\x1a\x1d.weft.v1.RestoreUsersResponse\x12N\n" +
+	"\rSetAccessMode\x12\x1d.weft.v1.SetAccessModeRequest\x1a\x1e.weft.v1.SetAccessModeResponse\x12*\n" +
 	"\bSetQuota\x12\x0e.weft.v1.Quota\x1a\x0e.weft.v1.Quota\x12E\n" +
 	"\n" +
 	"ListQuotas\x12\x1a.weft.v1.ListQuotasRequest\x1a\x1b.weft.v1.ListQuotasResponseB0\n" +
@@ -2003,87 +2106,91 @@ func file_weft_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_weft_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_weft_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_weft_v1_access_proto_goTypes = []any{
-	(Permission)(0),              // 0: weft.v1.Permission
-	(ScramMechanism)(0),          // 1: weft.v1.ScramMechanism
-	(*Role)(nil),                 // 2: weft.v1.Role
-	(*ListRolesRequest)(nil),     // 3: weft.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),    // 4: weft.v1.ListRolesResponse
-	(*DeleteRoleRequest)(nil),    // 5: weft.v1.DeleteRoleRequest
-	(*DeleteRoleResponse)(nil),   // 6: weft.v1.DeleteRoleResponse
-	(*Grant)(nil),                // 7: weft.v1.Grant
-	(*RevokeRoleResponse)(nil),   // 8: weft.v1.RevokeRoleResponse
-	(*ListGrantsRequest)(nil),    // 9: weft.v1.ListGrantsRequest
-	(*ListGrantsResponse)(nil),   // 10: weft.v1.ListGrantsResponse
-	(*CreateTokenRequest)(nil),   // 11: weft.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),  // 12: weft.v1.CreateTokenResponse
-	(*Token)(nil),                // 13: weft.v1.Token
-	(*ListTokensRequest)(nil),    // 14: weft.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),   // 15: weft.v1.ListTokensResponse
-	(*RevokeTokenRequest)(nil),   // 16: weft.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),  // 17: weft.v1.RevokeTokenResponse
-	(*User)(nil),                 // 18: weft.v1.User
-	(*SetUserRequest)(nil),       // 19: weft.v1.SetUserRequest
-	(*ListUsersRequest)(nil),     // 20: weft.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),    // 21: weft.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),    // 22: weft.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),   // 23: weft.v1.DeleteUserResponse
-	(*ScramCredential)(nil),      // 24: weft.v1.ScramCredential
-	(*SavedUser)(nil),            // 25: weft.v1.SavedUser
-	(*ExportUsersRequest)(nil),   // 26: weft.v1.ExportUsersRequest
-	(*SavedUsers)(nil),           // 27: weft.v1.SavedUsers
-	(*RestoreUsersResponse)(nil), // 28: weft.v1.RestoreUsersResponse
-	(*Quota)(nil),                // 29: weft.v1.Quota
-	(*ListQuotasRequest)(nil),    // 30: weft.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),   // 31: weft.v1.ListQuotasResponse
+	(Permission)(0),               // 0: weft.v1.Permission
+	(ScramMechanism)(0),           // 1: weft.v1.ScramMechanism
+	(*Role)(nil),                  // 2: weft.v1.Role
+	(*SetAccessModeRequest)(nil),  // 3: weft.v1.SetAccessModeRequest
+	(*SetAccessModeResponse)(nil), // 4: weft.v1.SetAccessModeResponse
+	(*ListRolesRequest)(nil),      // 5: weft.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),     // 6: weft.v1.ListRolesResponse
+	(*DeleteRoleRequest)(nil),     // 7: weft.v1.DeleteRoleRequest
+	(*DeleteRoleResponse)(nil),    // 8: weft.v1.DeleteRoleResponse
+	(*Grant)(nil),                 // 9: weft.v1.Grant
+	(*RevokeRoleResponse)(nil),    // 10: weft.v1.RevokeRoleResponse
+	(*ListGrantsRequest)(nil),     // 11: weft.v1.ListGrantsRequest
+	(*ListGrantsResponse)(nil),    // 12: weft.v1.ListGrantsResponse
+	(*CreateTokenRequest)(nil),    // 13: weft.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),   // 14: weft.v1.CreateTokenResponse
+	(*Token)(nil),                 // 15: weft.v1.Token
+	(*ListTokensRequest)(nil),     // 16: weft.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),    // 17: weft.v1.ListTokensResponse
+	(*RevokeTokenRequest)(nil),    // 18: weft.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),   // 19: weft.v1.RevokeTokenResponse
+	(*User)(nil),                  // 20: weft.v1.User
+	(*SetUserRequest)(nil),        // 21: weft.v1.SetUserRequest
+	(*ListUsersRequest)(nil),      // 22: weft.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),     // 23: weft.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),     // 24: weft.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),    // 25: weft.v1.DeleteUserResponse
+	(*ScramCredential)(nil),       // 26: weft.v1.ScramCredential
+	(*SavedUser)(nil),             // 27: weft.v1.SavedUser
+	(*ExportUsersRequest)(nil),    // 28: weft.v1.ExportUsersRequest
+	(*SavedUsers)(nil),            // 29: weft.v1.SavedUsers
+	(*RestoreUsersResponse)(nil),  // 30: weft.v1.RestoreUsersResponse
+	(*Quota)(nil),                 // 31: weft.v1.Quota
+	(*ListQuotasRequest)(nil),     // 32: weft.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),    // 33: weft.v1.ListQuotasResponse
 }
 var file_weft_v1_access_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Role.allows:type_name -> weft.v1.Permission
 	2,  // 1: weft.v1.ListRolesResponse.roles:type_name -> weft.v1.Role
-	7,  // 2: weft.v1.ListGrantsResponse.grants:type_name -> weft.v1.Grant
-	13, // 3: weft.v1.CreateTokenResponse.token:type_name -> weft.v1.Token
-	13, // 4: weft.v1.ListTokensResponse.tokens:type_name -> weft.v1.Token
+	9,  // 2: weft.v1.ListGrantsResponse.grants:type_name -> weft.v1.Grant
+	15, // 3: weft.v1.CreateTokenResponse.token:type_name -> weft.v1.Token
+	15, // 4: weft.v1.ListTokensResponse.tokens:type_name -> weft.v1.Token
 	1,  // 5: weft.v1.User.mechanisms:type_name -> weft.v1.ScramMechanism
-	18, // 6: weft.v1.ListUsersResponse.users:type_name -> weft.v1.User
+	20, // 6: weft.v1.ListUsersResponse.users:type_name -> weft.v1.User
 	1,  // 7: weft.v1.ScramCredential.mechanism:type_name -> weft.v1.ScramMechanism
-	24, // 8: weft.v1.SavedUser.credentials:type_name -> weft.v1.ScramCredential
-	25, // 9: weft.v1.SavedUsers.users:type_name -> weft.v1.SavedUser
-	29, // 10: weft.v1.ListQuotasResponse.quotas:type_name -> weft.v1.Quota
+	26, // 8: weft.v1.SavedUser.credentials:type_name -> weft.v1.ScramCredential
+	27, // 9: weft.v1.SavedUsers.users:type_name -> weft.v1.SavedUser
+	31, // 10: weft.v1.ListQuotasResponse.quotas:type_name -> weft.v1.Quota
 	2,  // 11: weft.v1.Access.SetRole:input_type -> weft.v1.Role
-	3,  // 12: weft.v1.Access.ListRoles:input_type -> weft.v1.ListRolesRequest
-	5,  // 13: weft.v1.Access.DeleteRole:input_type -> weft.v1.DeleteRoleRequest
-	7,  // 14: weft.v1.Access.GrantRole:input_type -> weft.v1.Grant
-	7,  // 15: weft.v1.Access.RevokeRole:input_type -> weft.v1.Grant
-	9,  // 16: weft.v1.Access.ListGrants:input_type -> weft.v1.ListGrantsRequest
-	11, // 17: weft.v1.Access.CreateToken:input_type -> weft.v1.CreateTokenRequest
-	14, // 18: weft.v1.Access.ListTokens:input_type -> weft.v1.ListTokensRequest
-	16, // 19: weft.v1.Access.RevokeToken:input_type -> weft.v1.RevokeTokenRequest
-	19, // 20: weft.v1.Access.SetUser:input_type -> weft.v1.SetUserRequest
-	20, // 21: weft.v1.Access.ListUsers:input_type -> weft.v1.ListUsersRequest
-	22, // 22: weft.v1.Access.DeleteUser:input_type -> weft.v1.DeleteUserRequest
-	26, // 23: weft.v1.Access.ExportUsers:input_type -> weft.v1.ExportUsersRequest
-	27, // 24: weft.v1.Access.RestoreUsers:input_type -> weft.v1.SavedUsers
-	29, // 25: weft.v1.Access.SetQuota:input_type -> weft.v1.Quota
-	30, // 26: weft.v1.Access.ListQuotas:input_type -> weft.v1.ListQuotasRequest
-	2,  // 27: weft.v1.Access.SetRole:output_type -> weft.v1.Role
-	4,  // 28: weft.v1.Access.ListRoles:output_type -> weft.v1.ListRolesResponse
-	6,  // 29: weft.v1.Access.DeleteRole:output_type -> weft.v1.DeleteRoleResponse
-	7,  // 30: weft.v1.Access.GrantRole:output_type -> weft.v1.Grant
-	8,  // 31: weft.v1.Access.RevokeRole:output_type -> weft.v1.RevokeRoleResponse
-	10, // 32: weft.v1.Access.ListGrants:output_type -> weft.v1.ListGrantsResponse
-	12, // 33: weft.v1.Access.CreateToken:output_type -> weft.v1.CreateTokenResponse
-	15, // 34: weft.v1.Access.ListTokens:output_type -> weft.v1.ListTokensResponse
-	17, // 35: weft.v1.Access.RevokeToken:output_type -> weft.v1.RevokeTokenResponse
-	18, // 36: weft.v1.Access.SetUser:output_type -> weft.v1.User
-	21, // 37: weft.v1.Access.ListUsers:output_type -> weft.v1.ListUsersResponse
-	23, // 38: weft.v1.Access.DeleteUser:output_type -> weft.v1.DeleteUserResponse
-	27, // 39: weft.v1.Access.ExportUsers:output_type -> weft.v1.SavedUsers
-	28, // 40: weft.v1.Access.RestoreUsers:output_type -> weft.v1.RestoreUsersResponse
-	29, // 41: weft.v1.Access.SetQuota:output_type -> weft.v1.Quota
-	31, // 42: weft.v1.Access.ListQuotas:output_type -> weft.v1.ListQuotasResponse
-	27, // [27:43] is the sub-list for method output_type
-	11, // [11:27] is the sub-list for method input_type
+	5,  // 12: weft.v1.Access.ListRoles:input_type -> weft.v1.ListRolesRequest
+	7,  // 13: weft.v1.Access.DeleteRole:input_type -> weft.v1.DeleteRoleRequest
+	9,  // 14: weft.v1.Access.GrantRole:input_type -> weft.v1.Grant
+	9,  // 15: weft.v1.Access.RevokeRole:input_type -> weft.v1.Grant
+	11, // 16: weft.v1.Access.ListGrants:input_type -> weft.v1.ListGrantsRequest
+	13, // 17: weft.v1.Access.CreateToken:input_type -> weft.v1.CreateTokenRequest
+	16, // 18: weft.v1.Access.ListTokens:input_type -> weft.v1.ListTokensRequest
+	18, // 19: weft.v1.Access.RevokeToken:input_type -> weft.v1.RevokeTokenRequest
+	21, // 20: weft.v1.Access.SetUser:input_type -> weft.v1.SetUserRequest
+	22, // 21: weft.v1.Access.ListUsers:input_type -> weft.v1.ListUsersRequest
+	24, // 22: weft.v1.Access.DeleteUser:input_type -> weft.v1.DeleteUserRequest
+	28, // 23: weft.v1.Access.ExportUsers:input_type -> weft.v1.ExportUsersRequest
+	29, // 24: weft.v1.Access.RestoreUsers:input_type -> weft.v1.SavedUsers
+	3,  // 25: weft.v1.Access.SetAccessMode:input_type -> weft.v1.SetAccessModeRequest
+	31, // 26: weft.v1.Access.SetQuota:input_type -> weft.v1.Quota
+	32, // 27: weft.v1.Access.ListQuotas:input_type -> weft.v1.ListQuotasRequest
+	2,  // 28: weft.v1.Access.SetRole:output_type -> weft.v1.Role
+	6,  // 29: weft.v1.Access.ListRoles:output_type -> weft.v1.ListRolesResponse
+	8,  // 30: weft.v1.Access.DeleteRole:output_type -> weft.v1.DeleteRoleResponse
+	9,  // 31: weft.v1.Access.GrantRole:output_type -> weft.v1.Grant
+	10, // 32: weft.v1.Access.RevokeRole:output_type -> weft.v1.RevokeRoleResponse
+	12, // 33: weft.v1.Access.ListGrants:output_type -> weft.v1.ListGrantsResponse
+	14, // 34: weft.v1.Access.CreateToken:output_type -> weft.v1.CreateTokenResponse
+	17, // 35: weft.v1.Access.ListTokens:output_type -> weft.v1.ListTokensResponse
+	19, // 36: weft.v1.Access.RevokeToken:output_type -> weft.v1.RevokeTokenResponse
+	20, // 37: weft.v1.Access.SetUser:output_type -> weft.v1.User
+	23, // 38: weft.v1.Access.ListUsers:output_type -> weft.v1.ListUsersResponse
+	25, // 39: weft.v1.Access.DeleteUser:output_type -> weft.v1.DeleteUserResponse
+	29, // 40: weft.v1.Access.ExportUsers:output_type -> weft.v1.SavedUsers
+	30, // 41: weft.v1.Access.RestoreUsers:output_type -> weft.v1.RestoreUsersResponse
+	4,  // 42: weft.v1.Access.SetAccessMode:output_type -> weft.v1.SetAccessModeResponse
+	31, // 43: weft.v1.Access.SetQuota:output_type -> weft.v1.Quota
+	33, // 44: weft.v1.Access.ListQuotas:output_type -> weft.v1.ListQuotasResponse
+	28, // [28:45] is the sub-list for method output_type
+	11, // [11:28] is the sub-list for method input_type
 	11, // [11:11] is the sub-list for extension type_name
 	11, // [11:11] is the sub-list for extension extendee
 	0,  // [0:11] is the sub-list for field type_name
@@ -2094,14 +2201,15 @@ func file_weft_v1_access_proto_init() {
 	if File_weft_v1_access_proto != nil {
 		return
 	}
-	file_weft_v1_access_proto_msgTypes[17].OneofWrappers = []any{}
+	file_weft_v1_access_proto_msgTypes[1].OneofWrappers = []any{}
+	file_weft_v1_access_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_access_proto_rawDesc), len(file_weft_v1_access_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   30,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,30 +19,31 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Access_SetRole_FullMethodName      = "/weft.v1.Access/SetRole"
-	Access_ListRoles_FullMethodName    = "/weft.v1.Access/ListRoles"
-	Access_DeleteRole_FullMethodName   = "/weft.v1.Access/DeleteRole"
-	Access_GrantRole_FullMethodName    = "/weft.v1.Access/GrantRole"
-	Access_RevokeRole_FullMethodName   = "/weft.v1.Access/RevokeRole"
-	Access_ListGrants_FullMethodName   = "/weft.v1.Access/ListGrants"
-	Access_CreateToken_FullMethodName  = "/weft.v1.Access/CreateToken"
-	Access_ListTokens_FullMethodName   = "/weft.v1.Access/ListTokens"
-	Access_RevokeToken_FullMethodName  = "/weft.v1.Access/RevokeToken"
-	Access_SetUser_FullMethodName      = "/weft.v1.Access/SetUser"
-	Access_ListUsers_FullMethodName    = "/weft.v1.Access/ListUsers"
-	Access_DeleteUser_FullMethodName   = "/weft.v1.Access/DeleteUser"
-	Access_ExportUsers_FullMethodName  = "/weft.v1.Access/ExportUsers"
-	Access_RestoreUsers_FullMethodName = "/weft.v1.Access/RestoreUsers"
-	Access_SetQuota_FullMethodName     = "/weft.v1.Access/SetQuota"
-	Access_ListQuotas_FullMethodName   = "/weft.v1.Access/ListQuotas"
+	Access_SetRole_FullMethodName       = "/weft.v1.Access/SetRole"
+	Access_ListRoles_FullMethodName     = "/weft.v1.Access/ListRoles"
+	Access_DeleteRole_FullMethodName    = "/weft.v1.Access/DeleteRole"
+	Access_GrantRole_FullMethodName     = "/weft.v1.Access/GrantRole"
+	Access_RevokeRole_FullMethodName    = "/weft.v1.Access/RevokeRole"
+	Access_ListGrants_FullMethodName    = "/weft.v1.Access/ListGrants"
+	Access_CreateToken_FullMethodName   = "/weft.v1.Access/CreateToken"
+	Access_ListTokens_FullMethodName    = "/weft.v1.Access/ListTokens"
+	Access_RevokeToken_FullMethodName   = "/weft.v1.Access/RevokeToken"
+	Access_SetUser_FullMethodName       = "/weft.v1.Access/SetUser"
+	Access_ListUsers_FullMethodName     = "/weft.v1.Access/ListUsers"
+	Access_DeleteUser_FullMethodName    = "/weft.v1.Access/DeleteUser"
+	Access_ExportUsers_FullMethodName   = "/weft.v1.Access/ExportUsers"
+	Access_RestoreUsers_FullMethodName  = "/weft.v1.Access/RestoreUsers"
+	Access_SetAccessMode_FullMethodName = "/weft.v1.Access/SetAccessMode"
+	Access_SetQuota_FullMethodName      = "/weft.v1.Access/SetQuota"
+	Access_ListQuotas_FullMethodName    = "/weft.v1.Access/ListQuotas"
 )
 
 // AccessClient is the client API for Access service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
-// `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+// Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+// administrators may call this service. Any node can serve these requests.
 type AccessClient interface {
 	// Creates or replaces a role. Open streams and calls that are no longer permitted are terminated within one second.
 	// The request is rejected if it would leave the cluster without an administrator.
@@ -78,6 +79,9 @@ type AccessClient interface {
 	// Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
 	// deleted or whose name exists.
 	RestoreUsers(ctx context.Context, in *SavedUsers, opts ...grpc.CallOption) (*RestoreUsersResponse, error)
+	// Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
+	// A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
+	SetAccessMode(ctx context.Context, in *SetAccessModeRequest, opts ...grpc.CallOption) (*SetAccessModeResponse, error)
 	// Replaces a namespace's quota. A quota without any limit removes the quota.
 	SetQuota(ctx context.Context, in *Quota, opts ...grpc.CallOption) (*Quota, error)
 	// Lists quotas, sorted by namespace.
@@ -232,6 +236,16 @@ func (c *accessClient) RestoreUsers(ctx context.Context, in *SavedUsers, opts ..
 	return out, nil
 }
 
+func (c *accessClient) SetAccessMode(ctx context.Context, in *SetAccessModeRequest, opts ...grpc.CallOption) (*SetAccessModeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetAccessModeResponse)
+	err := c.cc.Invoke(ctx, Access_SetAccessMode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *accessClient) SetQuota(ctx context.Context, in *Quota, opts ...grpc.CallOption) (*Quota, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Quota)
@@ -256,8 +270,8 @@ func (c *accessClient) ListQuotas(ctx context.Context, in *ListQuotasRequest, op
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
 //
-// Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
-// `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+// Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+// administrators may call this service. Any node can serve these requests.
 type AccessServer interface {
 	// Creates or replaces a role. Open streams and calls that are no longer permitted are terminated within one second.
 	// The request is rejected if it would leave the cluster without an administrator.
@@ -293,6 +307,9 @@ type AccessServer interface {
 	// Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
 	// deleted or whose name exists.
 	RestoreUsers(context.Context, *SavedUsers) (*RestoreUsersResponse, error)
+	// Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
+	// A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
+	SetAccessMode(context.Context, *SetAccessModeRequest) (*SetAccessModeResponse, error)
 	// Replaces a namespace's quota. A quota without any limit removes the quota.
 	SetQuota(context.Context, *Quota) (*Quota, error)
 	// Lists quotas, sorted by namespace.
@@ -348,6 +365,9 @@ func (UnimplementedAccessServer) ExportUsers(context.Context, *ExportUsersReques
 }
 func (UnimplementedAccessServer) RestoreUsers(context.Context, *SavedUsers) (*RestoreUsersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestoreUsers not implemented")
+}
+func (UnimplementedAccessServer) SetAccessMode(context.Context, *SetAccessModeRequest) (*SetAccessModeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetAccessMode not implemented")
 }
 func (UnimplementedAccessServer) SetQuota(context.Context, *Quota) (*Quota, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetQuota not implemented")
@@ -628,6 +648,24 @@ func _Access_RestoreUsers_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Access_SetAccessMode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetAccessModeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).SetAccessMode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_SetAccessMode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).SetAccessMode(ctx, req.(*SetAccessModeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Access_SetQuota_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(Quota)
 	if err := dec(in); err != nil {
@@ -726,6 +764,10 @@ var Access_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RestoreUsers",
 			Handler:    _Access_RestoreUsers_Handler,
+		},
+		{
+			MethodName: "SetAccessMode",
+			Handler:    _Access_SetAccessMode_Handler,
 		},
 		{
 			MethodName: "SetQuota",

@@ -417,7 +417,7 @@ func (x *ListFailedCallsResponse) GetNextPageToken() string {
 	return ""
 }
 
-// A queued call in the state FAILED or OUTCOME_UNKNOWN.
+// A queued call in the state FAILED, EXPIRED or OUTCOME_UNKNOWN.
 type FailedCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Without its response.

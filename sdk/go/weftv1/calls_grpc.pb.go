@@ -42,10 +42,11 @@ type CallsClient interface {
 	// Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
 	// FAILED_PRECONDITION if the call has started or expired.
 	CancelCall(ctx context.Context, in *CancelCallRequest, opts ...grpc.CallOption) (*QueuedCall, error)
-	// Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
+	// Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
+	// administrators.
 	ListFailedCalls(ctx context.Context, in *ListFailedCallsRequest, opts ...grpc.CallOption) (*ListFailedCallsResponse, error)
-	// Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-	// cluster administrators.
+	// Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
+	// Only for cluster administrators.
 	RedriveCall(ctx context.Context, in *RedriveCallRequest, opts ...grpc.CallOption) (*QueuedCall, error)
 }
 
@@ -123,10 +124,11 @@ type CallsServer interface {
 	// Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
 	// FAILED_PRECONDITION if the call has started or expired.
 	CancelCall(context.Context, *CancelCallRequest) (*QueuedCall, error)
-	// Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
+	// Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
+	// administrators.
 	ListFailedCalls(context.Context, *ListFailedCallsRequest) (*ListFailedCallsResponse, error)
-	// Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-	// cluster administrators.
+	// Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
+	// Only for cluster administrators.
 	RedriveCall(context.Context, *RedriveCallRequest) (*QueuedCall, error)
 	mustEmbedUnimplementedCallsServer()
 }

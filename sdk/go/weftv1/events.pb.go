@@ -1714,6 +1714,8 @@ type Group struct {
 	Settings *GroupSettings `protobuf:"bytes,7,opt,name=settings,proto3" json:"settings,omitempty"`
 	// The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none.
 	Handler string `protobuf:"bytes,70,opt,name=handler,proto3" json:"handler,omitempty"`
+	// The principal that the group belongs to: its creator, unless that administers the topic. See `Role.groups`.
+	Owner string `protobuf:"bytes,100,opt,name=owner,proto3" json:"owner,omitempty"`
 	// After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
 	// `id`, so that a consumer recognises its group after a switch.
 	OriginalId    uint32 `protobuf:"varint,340,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
@@ -1803,6 +1805,13 @@ func (x *Group) GetSettings() *GroupSettings {
 func (x *Group) GetHandler() string {
 	if x != nil {
 		return x.Handler
+	}
+	return ""
+}
+
+func (x *Group) GetOwner() string {
+	if x != nil {
+		return x.Owner
 	}
 	return ""
 }
@@ -2014,7 +2023,9 @@ type CreateGroupRequest struct {
 	// The initial position: EARLIEST (the default) or NOW. This setting cannot be changed later.
 	Start StartAt `protobuf:"varint,4,opt,name=start,proto3,enum=weft.v1.StartAt" json:"start,omitempty"`
 	// Absent settings take their defaults.
-	Settings      *GroupSettings `protobuf:"bytes,5,opt,name=settings,proto3" json:"settings,omitempty"`
+	Settings *GroupSettings `protobuf:"bytes,5,opt,name=settings,proto3" json:"settings,omitempty"`
+	// The principal that the group will belong to. Ignored unless the caller administers the topic, and below feature level 7.
+	Owner         string `protobuf:"bytes,100,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2082,6 +2093,13 @@ func (x *CreateGroupRequest) GetSettings() *GroupSettings {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *CreateGroupRequest) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
 }
 
 type ConfigureGroupRequest struct {
@@ -8087,7 +8105,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\tnewest_ms\x18\x03 \x01(\x03R\bnewestMs\"3\n" +
 	"\tOffsetGap\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\x04R\x03end\"\xa0\x02\n" +
+	"\x03end\x18\x02 \x01(\x04R\x03end\"\xb6\x02\n" +
 	"\x05Group\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -8097,7 +8115,8 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x122\n" +
 	"\bsettings\x18\a \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\x12\x18\n" +
-	"\ahandler\x18F \x01(\tR\ahandler\x12 \n" +
+	"\ahandler\x18F \x01(\tR\ahandler\x12\x14\n" +
+	"\x05owner\x18d \x01(\tR\x05owner\x12 \n" +
 	"\voriginal_id\x18\xd4\x02 \x01(\rR\n" +
 	"originalId\"\xa9\a\n" +
 	"\rGroupSettings\x12+\n" +
@@ -8136,13 +8155,14 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x0f_max_concurrentB\r\n" +
 	"\v_rate_limitB\x11\n" +
 	"\x0f_rate_period_msB\x0e\n" +
-	"\f_fair_header\"\xba\x01\n" +
+	"\f_fair_header\"\xd0\x01\n" +
 	"\x12CreateGroupRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12&\n" +
 	"\x05start\x18\x04 \x01(\x0e2\x10.weft.v1.StartAtR\x05start\x122\n" +
-	"\bsettings\x18\x05 \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\"\xb4\x01\n" +
+	"\bsettings\x18\x05 \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\x12\x14\n" +
+	"\x05owner\x18d \x01(\tR\x05owner\"\xb4\x01\n" +
 	"\x15ConfigureGroupRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +

@@ -974,8 +974,8 @@ type DurableCalls struct {
 	// How long a key and its response are kept after the call has ended, in milliseconds: 1,000 to 2,592,000,000 (30
 	// days). Required.
 	IdempotencyWindowMs uint32 `protobuf:"varint,1,opt,name=idempotency_window_ms,json=idempotencyWindowMs,proto3" json:"idempotency_window_ms,omitempty"`
-	// How long a queued call may wait before it expires, in milliseconds: 1,000 to 2,592,000,000. 0 selects the default,
-	// the idempotency window.
+	// How long a queued call may wait before it expires, in milliseconds: 1,000 to 2,592,000,000. If 0, a new window
+	// gets 7 days. In a stored policy, 0 means the idempotency window.
 	QueueTtlMs uint32 `protobuf:"varint,2,opt,name=queue_ttl_ms,json=queueTtlMs,proto3" json:"queue_ttl_ms,omitempty"`
 	// Disables queued calls. `Prefer: respond-async` is then left to the instance.
 	QueueDisabled bool `protobuf:"varint,3,opt,name=queue_disabled,json=queueDisabled,proto3" json:"queue_disabled,omitempty"`
@@ -983,8 +983,9 @@ type DurableCalls struct {
 	// the default, 2,000,000. The largest value in the service's policies applies to all its methods together.
 	KeysMax uint32 `protobuf:"varint,4,opt,name=keys_max,json=keysMax,proto3" json:"keys_max,omitempty"`
 	// Up to 8 headers that identify a caller to the service, in lower case. Calls share a key only if these headers and
-	// their principals are equal. A request that lacks one gets a stored response only if all its credentials are equal.
-	// If the service names no header, cookie or claim, "authorization" separates the callers, and the same rule applies.
+	// their principals are equal. A request that lacks one gets a stored response only if its headers are equal, except
+	// those that change between attempts. If the service names no header, cookie or claim, the subject of a JSON Web Token
+	// in "authorization" separates the callers, and the same rule applies.
 	CallerHeaders []string `protobuf:"bytes,5,rep,name=caller_headers,json=callerHeaders,proto3" json:"caller_headers,omitempty"`
 	// The name of a cookie that identifies a caller, together with any `caller_headers`.
 	CallerCookie string `protobuf:"bytes,6,opt,name=caller_cookie,json=callerCookie,proto3" json:"caller_cookie,omitempty"`

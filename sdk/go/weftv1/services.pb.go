@@ -1457,9 +1457,11 @@ type ServiceDescription struct {
 	Service   *Service               `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Instances []*Instance            `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
 	// The registered google.protobuf.FileDescriptorSet, if requested. Empty if none is registered.
-	Descriptors   []byte `protobuf:"bytes,3,opt,name=descriptors,proto3" json:"descriptors,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Descriptors []byte `protobuf:"bytes,3,opt,name=descriptors,proto3" json:"descriptors,omitempty"`
+	// Thrift services: whether each client connection gets its own server connection. Otherwise each call is balanced.
+	ThriftSessions bool `protobuf:"varint,130,opt,name=thrift_sessions,json=thriftSessions,proto3" json:"thrift_sessions,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ServiceDescription) Reset() {
@@ -1511,6 +1513,13 @@ func (x *ServiceDescription) GetDescriptors() []byte {
 		return x.Descriptors
 	}
 	return nil
+}
+
+func (x *ServiceDescription) GetThriftSessions() bool {
+	if x != nil {
+		return x.ThriftSessions
+	}
+	return false
 }
 
 type Instance struct {
@@ -1797,11 +1806,12 @@ const file_weft_v1_services_proto_rawDesc = "" +
 	"\x16DescribeServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12)\n" +
-	"\x10with_descriptors\x18\x03 \x01(\bR\x0fwithDescriptors\"\x93\x01\n" +
+	"\x10with_descriptors\x18\x03 \x01(\bR\x0fwithDescriptors\"\xbd\x01\n" +
 	"\x12ServiceDescription\x12*\n" +
 	"\aservice\x18\x01 \x01(\v2\x10.weft.v1.ServiceR\aservice\x12/\n" +
 	"\tinstances\x18\x02 \x03(\v2\x11.weft.v1.InstanceR\tinstances\x12 \n" +
-	"\vdescriptors\x18\x03 \x01(\fR\vdescriptors\"\xa3\x04\n" +
+	"\vdescriptors\x18\x03 \x01(\fR\vdescriptors\x12(\n" +
+	"\x0fthrift_sessions\x18\x82\x01 \x01(\bR\x0ethriftSessions\"\xa3\x04\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +

@@ -29,7 +29,7 @@ class _PermissionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     PERMISSION_PUBLISH: _Permission.ValueType  # 1
     """Publish to topics, directly or through schedules."""
     PERMISSION_SUBSCRIBE: _Permission.ValueType  # 2
-    """Observe topics, and consume from, create, change and delete their groups."""
+    """Observe topics, create groups, and consume from, change and delete one's own groups. See `Role.groups`."""
     PERMISSION_CALL: _Permission.ValueType  # 3
     """Call services."""
     PERMISSION_REGISTER: _Permission.ValueType  # 4
@@ -42,6 +42,10 @@ class _PermissionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     """Stream summaries of a service's calls."""
     PERMISSION_SERVE: _Permission.ValueType  # 7
     """Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it."""
+    PERMISSION_READ: _Permission.ValueType  # 8
+    """Read a topic's events and keys without a group, which changes nothing. PERMISSION_SUBSCRIBE includes it. Requires
+    feature level 7.
+    """
 
 class Permission(_Permission, metaclass=_PermissionEnumTypeWrapper):
     """A permission that a role can include."""
@@ -50,7 +54,7 @@ PERMISSION_UNSPECIFIED: Permission.ValueType  # 0
 PERMISSION_PUBLISH: Permission.ValueType  # 1
 """Publish to topics, directly or through schedules."""
 PERMISSION_SUBSCRIBE: Permission.ValueType  # 2
-"""Observe topics, and consume from, create, change and delete their groups."""
+"""Observe topics, create groups, and consume from, change and delete one's own groups. See `Role.groups`."""
 PERMISSION_CALL: Permission.ValueType  # 3
 """Call services."""
 PERMISSION_REGISTER: Permission.ValueType  # 4
@@ -63,6 +67,10 @@ PERMISSION_TAP: Permission.ValueType  # 6
 """Stream summaries of a service's calls."""
 PERMISSION_SERVE: Permission.ValueType  # 7
 """Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it."""
+PERMISSION_READ: Permission.ValueType  # 8
+"""Read a topic's events and keys without a group, which changes nothing. PERMISSION_SUBSCRIBE includes it. Requires
+feature level 7.
+"""
 global___Permission = Permission
 
 class _ScramMechanism:
@@ -96,6 +104,7 @@ class Role(google.protobuf.message.Message):
     SERVICES_FIELD_NUMBER: builtins.int
     METHODS_FIELD_NUMBER: builtins.int
     TRIAL_FIELD_NUMBER: builtins.int
+    GROUPS_FIELD_NUMBER: builtins.int
     name: builtins.str
     trial: builtins.bool
     """A trial role grants nothing. Nodes record the permitted requests of its holders that their trial roles alone would
@@ -123,6 +132,12 @@ class Role(google.protobuf.message.Message):
         "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart".
         """
 
+    @property
+    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Patterns of the consumer groups that the `subscribe` permission covers on the role's topics, whoever has created them.
+        Without such a pattern, a group belongs to its creator. Requires feature level 7.
+        """
+
     def __init__(
         self,
         *,
@@ -133,10 +148,39 @@ class Role(google.protobuf.message.Message):
         services: collections.abc.Iterable[builtins.str] | None = ...,
         methods: collections.abc.Iterable[builtins.str] | None = ...,
         trial: builtins.bool = ...,
+        groups: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["allows", b"allows", "methods", b"methods", "name", b"name", "namespaces", b"namespaces", "services", b"services", "topics", b"topics", "trial", b"trial"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["allows", b"allows", "groups", b"groups", "methods", b"methods", "name", b"name", "namespaces", b"namespaces", "services", b"services", "topics", b"topics", "trial", b"trial"]) -> None: ...
 
 global___Role = Role
+
+@typing.final
+class SetAccessModeRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ENFORCED_FIELD_NUMBER: builtins.int
+    enforced: builtins.bool
+    """Whether access control is on. Required."""
+    def __init__(
+        self,
+        *,
+        enforced: builtins.bool | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_enforced", b"_enforced", "enforced", b"enforced"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_enforced", b"_enforced", "enforced", b"enforced"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_enforced", b"_enforced"]) -> typing.Literal["enforced"] | None: ...
+
+global___SetAccessModeRequest = SetAccessModeRequest
+
+@typing.final
+class SetAccessModeResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___SetAccessModeResponse = SetAccessModeResponse
 
 @typing.final
 class ListRolesRequest(google.protobuf.message.Message):

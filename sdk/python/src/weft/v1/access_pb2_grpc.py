@@ -6,8 +6,8 @@ from weft.v1 import access_pb2 as weft_dot_v1_dot_access__pb2
 
 
 class AccessStub(object):
-    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
-    `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+    """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+    administrators may call this service. Any node can serve these requests.
     """
 
     def __init__(self, channel):
@@ -86,6 +86,11 @@ class AccessStub(object):
                 request_serializer=weft_dot_v1_dot_access__pb2.SavedUsers.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_access__pb2.RestoreUsersResponse.FromString,
                 )
+        self.SetAccessMode = channel.unary_unary(
+                '/weft.v1.Access/SetAccessMode',
+                request_serializer=weft_dot_v1_dot_access__pb2.SetAccessModeRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_access__pb2.SetAccessModeResponse.FromString,
+                )
         self.SetQuota = channel.unary_unary(
                 '/weft.v1.Access/SetQuota',
                 request_serializer=weft_dot_v1_dot_access__pb2.Quota.SerializeToString,
@@ -99,8 +104,8 @@ class AccessStub(object):
 
 
 class AccessServicer(object):
-    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
-    `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+    """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+    administrators may call this service. Any node can serve these requests.
     """
 
     def SetRole(self, request, context):
@@ -207,6 +212,14 @@ class AccessServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetAccessMode(self, request, context):
+        """Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
+        A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SetQuota(self, request, context):
         """Replaces a namespace's quota. A quota without any limit removes the quota.
         """
@@ -294,6 +307,11 @@ def add_AccessServicer_to_server(servicer, server):
                     request_deserializer=weft_dot_v1_dot_access__pb2.SavedUsers.FromString,
                     response_serializer=weft_dot_v1_dot_access__pb2.RestoreUsersResponse.SerializeToString,
             ),
+            'SetAccessMode': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetAccessMode,
+                    request_deserializer=weft_dot_v1_dot_access__pb2.SetAccessModeRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_access__pb2.SetAccessModeResponse.SerializeToString,
+            ),
             'SetQuota': grpc.unary_unary_rpc_method_handler(
                     servicer.SetQuota,
                     request_deserializer=weft_dot_v1_dot_access__pb2.Quota.FromString,
@@ -312,8 +330,8 @@ def add_AccessServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Access(object):
-    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
-    `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+    """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+    administrators may call this service. Any node can serve these requests.
     """
 
     @staticmethod
@@ -551,6 +569,23 @@ class Access(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Access/RestoreUsers',
             weft_dot_v1_dot_access__pb2.SavedUsers.SerializeToString,
             weft_dot_v1_dot_access__pb2.RestoreUsersResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SetAccessMode(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Access/SetAccessMode',
+            weft_dot_v1_dot_access__pb2.SetAccessModeRequest.SerializeToString,
+            weft_dot_v1_dot_access__pb2.SetAccessModeResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -18,8 +18,8 @@ class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type:
     ...
 
 class AccessStub:
-    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
-    `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+    """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+    administrators may call this service. Any node can serve these requests.
     """
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
@@ -119,6 +119,14 @@ class AccessStub:
     deleted or whose name exists.
     """
 
+    SetAccessMode: grpc.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.SetAccessModeRequest,
+        weft.v1.access_pb2.SetAccessModeResponse,
+    ]
+    """Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
+    A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
+    """
+
     SetQuota: grpc.UnaryUnaryMultiCallable[
         weft.v1.access_pb2.Quota,
         weft.v1.access_pb2.Quota,
@@ -132,8 +140,8 @@ class AccessStub:
     """Lists quotas, sorted by namespace."""
 
 class AccessAsyncStub:
-    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
-    `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+    """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+    administrators may call this service. Any node can serve these requests.
     """
 
     SetRole: grpc.aio.UnaryUnaryMultiCallable[
@@ -232,6 +240,14 @@ class AccessAsyncStub:
     deleted or whose name exists.
     """
 
+    SetAccessMode: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.SetAccessModeRequest,
+        weft.v1.access_pb2.SetAccessModeResponse,
+    ]
+    """Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
+    A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
+    """
+
     SetQuota: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.access_pb2.Quota,
         weft.v1.access_pb2.Quota,
@@ -245,8 +261,8 @@ class AccessAsyncStub:
     """Lists quotas, sorted by namespace."""
 
 class AccessServicer(metaclass=abc.ABCMeta):
-    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
-    `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+    """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+    administrators may call this service. Any node can serve these requests.
     """
 
     @abc.abstractmethod
@@ -371,6 +387,16 @@ class AccessServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[weft.v1.access_pb2.RestoreUsersResponse, collections.abc.Awaitable[weft.v1.access_pb2.RestoreUsersResponse]]:
         """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
         deleted or whose name exists.
+        """
+
+    @abc.abstractmethod
+    def SetAccessMode(
+        self,
+        request: weft.v1.access_pb2.SetAccessModeRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.access_pb2.SetAccessModeResponse, collections.abc.Awaitable[weft.v1.access_pb2.SetAccessModeResponse]]:
+        """Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
+        A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
         """
 
     @abc.abstractmethod

@@ -215,7 +215,7 @@ global___ListFailedCallsResponse = ListFailedCallsResponse
 
 @typing.final
 class FailedCall(google.protobuf.message.Message):
-    """A queued call in the state FAILED or OUTCOME_UNKNOWN."""
+    """A queued call in the state FAILED, EXPIRED or OUTCOME_UNKNOWN."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 

@@ -73,15 +73,16 @@ class CallsServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListFailedCalls(self, request, context):
-        """Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
+        """Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
+        administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RedriveCall(self, request, context):
-        """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-        cluster administrators.
+        """Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
+        Only for cluster administrators.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

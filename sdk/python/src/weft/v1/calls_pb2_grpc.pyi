@@ -51,14 +51,16 @@ class CallsStub:
         weft.v1.calls_pb2.ListFailedCallsRequest,
         weft.v1.calls_pb2.ListFailedCallsResponse,
     ]
-    """Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators."""
+    """Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
+    administrators.
+    """
 
     RedriveCall: grpc.UnaryUnaryMultiCallable[
         weft.v1.calls_pb2.RedriveCallRequest,
         weft.v1.calls_pb2.QueuedCall,
     ]
-    """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-    cluster administrators.
+    """Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
+    Only for cluster administrators.
     """
 
 class CallsAsyncStub:
@@ -94,14 +96,16 @@ class CallsAsyncStub:
         weft.v1.calls_pb2.ListFailedCallsRequest,
         weft.v1.calls_pb2.ListFailedCallsResponse,
     ]
-    """Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators."""
+    """Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
+    administrators.
+    """
 
     RedriveCall: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.calls_pb2.RedriveCallRequest,
         weft.v1.calls_pb2.QueuedCall,
     ]
-    """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-    cluster administrators.
+    """Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
+    Only for cluster administrators.
     """
 
 class CallsServicer(metaclass=abc.ABCMeta):
@@ -145,7 +149,9 @@ class CallsServicer(metaclass=abc.ABCMeta):
         request: weft.v1.calls_pb2.ListFailedCallsRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.calls_pb2.ListFailedCallsResponse, collections.abc.Awaitable[weft.v1.calls_pb2.ListFailedCallsResponse]]:
-        """Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators."""
+        """Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
+        administrators.
+        """
 
     @abc.abstractmethod
     def RedriveCall(
@@ -153,8 +159,8 @@ class CallsServicer(metaclass=abc.ABCMeta):
         request: weft.v1.calls_pb2.RedriveCallRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.calls_pb2.QueuedCall, collections.abc.Awaitable[weft.v1.calls_pb2.QueuedCall]]:
-        """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-        cluster administrators.
+        """Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
+        Only for cluster administrators.
         """
 
 def add_CallsServicer_to_server(servicer: CallsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -884,6 +884,7 @@ class Group(google.protobuf.message.Message):
     CREATED_MS_FIELD_NUMBER: builtins.int
     SETTINGS_FIELD_NUMBER: builtins.int
     HANDLER_FIELD_NUMBER: builtins.int
+    OWNER_FIELD_NUMBER: builtins.int
     ORIGINAL_ID_FIELD_NUMBER: builtins.int
     id: builtins.int
     """Assigned by the registry and never reused."""
@@ -898,6 +899,8 @@ class Group(google.protobuf.message.Message):
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
     handler: builtins.str
     """The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none."""
+    owner: builtins.str
+    """The principal that the group belongs to: its creator, unless that administers the topic. See `Role.groups`."""
     original_id: builtins.int
     """After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
     `id`, so that a consumer recognises its group after a switch.
@@ -917,10 +920,11 @@ class Group(google.protobuf.message.Message):
         created_ms: builtins.int = ...,
         settings: global___GroupSettings | None = ...,
         handler: builtins.str = ...,
+        owner: builtins.str = ...,
         original_id: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack_deadline_ms", b"ack_deadline_ms", "created_ms", b"created_ms", "handler", b"handler", "id", b"id", "name", b"name", "original_id", b"original_id", "settings", b"settings", "start", b"start", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ack_deadline_ms", b"ack_deadline_ms", "created_ms", b"created_ms", "handler", b"handler", "id", b"id", "name", b"name", "original_id", b"original_id", "owner", b"owner", "settings", b"settings", "start", b"start", "topic", b"topic"]) -> None: ...
 
 global___Group = Group
 
@@ -1063,11 +1067,14 @@ class CreateGroupRequest(google.protobuf.message.Message):
     GROUP_FIELD_NUMBER: builtins.int
     START_FIELD_NUMBER: builtins.int
     SETTINGS_FIELD_NUMBER: builtins.int
+    OWNER_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     group: builtins.str
     start: global___StartAt.ValueType
     """The initial position: EARLIEST (the default) or NOW. This setting cannot be changed later."""
+    owner: builtins.str
+    """The principal that the group will belong to. Ignored unless the caller administers the topic, and below feature level 7."""
     @property
     def settings(self) -> global___GroupSettings:
         """Absent settings take their defaults."""
@@ -1080,9 +1087,10 @@ class CreateGroupRequest(google.protobuf.message.Message):
         group: builtins.str = ...,
         start: global___StartAt.ValueType = ...,
         settings: global___GroupSettings | None = ...,
+        owner: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "settings", b"settings", "start", b"start", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "owner", b"owner", "settings", b"settings", "start", b"start", "topic", b"topic"]) -> None: ...
 
 global___CreateGroupRequest = CreateGroupRequest
 

@@ -488,8 +488,8 @@ class DurableCalls(google.protobuf.message.Message):
     days). Required.
     """
     queue_ttl_ms: builtins.int
-    """How long a queued call may wait before it expires, in milliseconds: 1,000 to 2,592,000,000. 0 selects the default,
-    the idempotency window.
+    """How long a queued call may wait before it expires, in milliseconds: 1,000 to 2,592,000,000. If 0, a new window
+    gets 7 days. In a stored policy, 0 means the idempotency window.
     """
     queue_disabled: builtins.bool
     """Disables queued calls. `Prefer: respond-async` is then left to the instance."""
@@ -506,8 +506,9 @@ class DurableCalls(google.protobuf.message.Message):
     @property
     def caller_headers(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Up to 8 headers that identify a caller to the service, in lower case. Calls share a key only if these headers and
-        their principals are equal. A request that lacks one gets a stored response only if all its credentials are equal.
-        If the service names no header, cookie or claim, "authorization" separates the callers, and the same rule applies.
+        their principals are equal. A request that lacks one gets a stored response only if its headers are equal, except
+        those that change between attempts. If the service names no header, cookie or claim, the subject of a JSON Web Token
+        in "authorization" separates the callers, and the same rule applies.
         """
 
     @property

@@ -707,8 +707,11 @@ class ServiceDescription(google.protobuf.message.Message):
     SERVICE_FIELD_NUMBER: builtins.int
     INSTANCES_FIELD_NUMBER: builtins.int
     DESCRIPTORS_FIELD_NUMBER: builtins.int
+    THRIFT_SESSIONS_FIELD_NUMBER: builtins.int
     descriptors: builtins.bytes
     """The registered google.protobuf.FileDescriptorSet, if requested. Empty if none is registered."""
+    thrift_sessions: builtins.bool
+    """Thrift services: whether each client connection gets its own server connection. Otherwise each call is balanced."""
     @property
     def service(self) -> global___Service: ...
     @property
@@ -719,9 +722,10 @@ class ServiceDescription(google.protobuf.message.Message):
         service: global___Service | None = ...,
         instances: collections.abc.Iterable[global___Instance] | None = ...,
         descriptors: builtins.bytes = ...,
+        thrift_sessions: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["service", b"service"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["descriptors", b"descriptors", "instances", b"instances", "service", b"service"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["descriptors", b"descriptors", "instances", b"instances", "service", b"service", "thrift_sessions", b"thrift_sessions"]) -> None: ...
 
 global___ServiceDescription = ServiceDescription
 

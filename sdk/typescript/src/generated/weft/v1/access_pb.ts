@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/access.proto.
  */
 export const file_weft_v1_access: GenFile = /*@__PURE__*/
-  fileDesc("ChR3ZWZ0L3YxL2FjY2Vzcy5wcm90bxIHd2VmdC52MSKPAQoEUm9sZRIMCgRuYW1lGAEgASgJEiMKBmFsbG93cxgCIAMoDjITLndlZnQudjEuUGVybWlzc2lvbhISCgpuYW1lc3BhY2VzGAMgAygJEg4KBnRvcGljcxgEIAMoCRIQCghzZXJ2aWNlcxgFIAMoCRIPCgdtZXRob2RzGAYgAygJEg0KBXRyaWFsGAcgASgIIjkKEExpc3RSb2xlc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiSgoRTGlzdFJvbGVzUmVzcG9uc2USHAoFcm9sZXMYASADKAsyDS53ZWZ0LnYxLlJvbGUSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIiEKEURlbGV0ZVJvbGVSZXF1ZXN0EgwKBG5hbWUYASABKAkiFAoSRGVsZXRlUm9sZVJlc3BvbnNlIiEKBUdyYW50EgwKBHJvbGUYASABKAkSCgoCdG8YAiABKAkiFAoSUmV2b2tlUm9sZVJlc3BvbnNlIjoKEUxpc3RHcmFudHNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIk0KEkxpc3RHcmFudHNSZXNwb25zZRIeCgZncmFudHMYASADKAsyDi53ZWZ0LnYxLkdyYW50EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSJHChJDcmVhdGVUb2tlblJlcXVlc3QSEQoJcHJpbmNpcGFsGAEgASgJEg4KBmdyb3VwcxgCIAMoCRIOCgZ0dGxfbXMYAyABKAQiQgoTQ3JlYXRlVG9rZW5SZXNwb25zZRIdCgV0b2tlbhgBIAEoCzIOLndlZnQudjEuVG9rZW4SDAoEdGV4dBgCIAEoCSJeCgVUb2tlbhIKCgJpZBgBIAEoCRIRCglwcmluY2lwYWwYAiABKAkSDgoGZ3JvdXBzGAMgAygJEhIKCmNyZWF0ZWRfbXMYBCABKAMSEgoKZXhwaXJlc19tcxgFIAEoAyI6ChFMaXN0VG9rZW5zUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJNChJMaXN0VG9rZW5zUmVzcG9uc2USHgoGdG9rZW5zGAEgAygLMg4ud2VmdC52MS5Ub2tlbhIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkiLgoSUmV2b2tlVG9rZW5SZXF1ZXN0EgoKAmlkGAEgASgJEgwKBGxhc3QYAiABKAgiFQoTUmV2b2tlVG9rZW5SZXNwb25zZSJaCgRVc2VyEgwKBG5hbWUYASABKAkSFwoPa2Fma2FfbmFtZXNwYWNlGAIgASgJEisKCm1lY2hhbmlzbXMYAyADKA4yFy53ZWZ0LnYxLlNjcmFtTWVjaGFuaXNtImIKDlNldFVzZXJSZXF1ZXN0EgwKBG5hbWUYASABKAkSEAoIcGFzc3dvcmQYAiABKAkSHAoPa2Fma2FfbmFtZXNwYWNlGAMgASgJSACIAQFCEgoQX2thZmthX25hbWVzcGFjZSI5ChBMaXN0VXNlcnNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIkoKEUxpc3RVc2Vyc1Jlc3BvbnNlEhwKBXVzZXJzGAEgAygLMg0ud2VmdC52MS5Vc2VyEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSIhChFEZWxldGVVc2VyUmVxdWVzdBIMCgRuYW1lGAEgASgJIhQKEkRlbGV0ZVVzZXJSZXNwb25zZSKHAQoPU2NyYW1DcmVkZW50aWFsEioKCW1lY2hhbmlzbRgBIAEoDjIXLndlZnQudjEuU2NyYW1NZWNoYW5pc20SEgoKaXRlcmF0aW9ucxgCIAEoDRIMCgRzYWx0GAMgASgMEhIKCnN0b3JlZF9rZXkYBCABKAwSEgoKc2VydmVyX2tleRgFIAEoDCKNAQoJU2F2ZWRVc2VyEgoKAmlkGAEgASgGEgwKBG5hbWUYAiABKAkSFwoPa2Fma2FfbmFtZXNwYWNlGAMgASgJEi0KC2NyZWRlbnRpYWxzGAQgAygLMhgud2VmdC52MS5TY3JhbUNyZWRlbnRpYWwSHgoWaGFzX3NlcGFyYXRlX3Bhc3N3b3JkcxgFIAEoCCIUChJFeHBvcnRVc2Vyc1JlcXVlc3QiUwoKU2F2ZWRVc2VycxIhCgV1c2VycxgBIAMoCzISLndlZnQudjEuU2F2ZWRVc2VyEg8KB2RlbGV0ZWQYAiADKAYSEQoIcmVwbGFjZXMY1AIgASgIIhYKFFJlc3RvcmVVc2Vyc1Jlc3BvbnNlIp0BCgVRdW90YRIRCgluYW1lc3BhY2UYASABKAkSEgoKdG9waWNzX21heBgCIAEoDRIgChhwdWJsaXNoX2J5dGVzX3Blcl9zZWNvbmQYAyABKAQSGAoQY2FsbHNfcGVyX3NlY29uZBgEIAEoDRIXCg9jb25uZWN0aW9uc19tYXgYBSABKA0SGAoQc3RvcmVkX2J5dGVzX21heBgGIAEoBCI6ChFMaXN0UXVvdGFzUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJNChJMaXN0UXVvdGFzUmVzcG9uc2USHgoGcXVvdGFzGAEgAygLMg4ud2VmdC52MS5RdW90YRIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkqyAEKClBlcm1pc3Npb24SGgoWUEVSTUlTU0lPTl9VTlNQRUNJRklFRBAAEhYKElBFUk1JU1NJT05fUFVCTElTSBABEhgKFFBFUk1JU1NJT05fU1VCU0NSSUJFEAISEwoPUEVSTUlTU0lPTl9DQUxMEAMSFwoTUEVSTUlTU0lPTl9SRUdJU1RFUhAEEhQKEFBFUk1JU1NJT05fQURNSU4QBRISCg5QRVJNSVNTSU9OX1RBUBAGEhQKEFBFUk1JU1NJT05fU0VSVkUQByprCg5TY3JhbU1lY2hhbmlzbRIfChtTQ1JBTV9NRUNIQU5JU01fVU5TUEVDSUZJRUQQABIbChdTQ1JBTV9NRUNIQU5JU01fU0hBXzI1NhABEhsKF1NDUkFNX01FQ0hBTklTTV9TSEFfNTEyEAIy/AcKBkFjY2VzcxInCgdTZXRSb2xlEg0ud2VmdC52MS5Sb2xlGg0ud2VmdC52MS5Sb2xlEkIKCUxpc3RSb2xlcxIZLndlZnQudjEuTGlzdFJvbGVzUmVxdWVzdBoaLndlZnQudjEuTGlzdFJvbGVzUmVzcG9uc2USRQoKRGVsZXRlUm9sZRIaLndlZnQudjEuRGVsZXRlUm9sZVJlcXVlc3QaGy53ZWZ0LnYxLkRlbGV0ZVJvbGVSZXNwb25zZRIrCglHcmFudFJvbGUSDi53ZWZ0LnYxLkdyYW50Gg4ud2VmdC52MS5HcmFudBI5CgpSZXZva2VSb2xlEg4ud2VmdC52MS5HcmFudBobLndlZnQudjEuUmV2b2tlUm9sZVJlc3BvbnNlEkUKCkxpc3RHcmFudHMSGi53ZWZ0LnYxLkxpc3RHcmFudHNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0R3JhbnRzUmVzcG9uc2USSAoLQ3JlYXRlVG9rZW4SGy53ZWZ0LnYxLkNyZWF0ZVRva2VuUmVxdWVzdBocLndlZnQudjEuQ3JlYXRlVG9rZW5SZXNwb25zZRJFCgpMaXN0VG9rZW5zEhoud2VmdC52MS5MaXN0VG9rZW5zUmVxdWVzdBobLndlZnQudjEuTGlzdFRva2Vuc1Jlc3BvbnNlEkgKC1Jldm9rZVRva2VuEhsud2VmdC52MS5SZXZva2VUb2tlblJlcXVlc3QaHC53ZWZ0LnYxLlJldm9rZVRva2VuUmVzcG9uc2USMQoHU2V0VXNlchIXLndlZnQudjEuU2V0VXNlclJlcXVlc3QaDS53ZWZ0LnYxLlVzZXISQgoJTGlzdFVzZXJzEhkud2VmdC52MS5MaXN0VXNlcnNSZXF1ZXN0Ghoud2VmdC52MS5MaXN0VXNlcnNSZXNwb25zZRJFCgpEZWxldGVVc2VyEhoud2VmdC52MS5EZWxldGVVc2VyUmVxdWVzdBobLndlZnQudjEuRGVsZXRlVXNlclJlc3BvbnNlEj8KC0V4cG9ydFVzZXJzEhsud2VmdC52MS5FeHBvcnRVc2Vyc1JlcXVlc3QaEy53ZWZ0LnYxLlNhdmVkVXNlcnMSQgoMUmVzdG9yZVVzZXJzEhMud2VmdC52MS5TYXZlZFVzZXJzGh0ud2VmdC52MS5SZXN0b3JlVXNlcnNSZXNwb25zZRIqCghTZXRRdW90YRIOLndlZnQudjEuUXVvdGEaDi53ZWZ0LnYxLlF1b3RhEkUKCkxpc3RRdW90YXMSGi53ZWZ0LnYxLkxpc3RRdW90YXNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0UXVvdGFzUmVzcG9uc2VCMAoHd2VmdC52MUILQWNjZXNzUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
+  fileDesc("ChR3ZWZ0L3YxL2FjY2Vzcy5wcm90bxIHd2VmdC52MSKfAQoEUm9sZRIMCgRuYW1lGAEgASgJEiMKBmFsbG93cxgCIAMoDjITLndlZnQudjEuUGVybWlzc2lvbhISCgpuYW1lc3BhY2VzGAMgAygJEg4KBnRvcGljcxgEIAMoCRIQCghzZXJ2aWNlcxgFIAMoCRIPCgdtZXRob2RzGAYgAygJEg0KBXRyaWFsGAcgASgIEg4KBmdyb3VwcxgIIAMoCSI6ChRTZXRBY2Nlc3NNb2RlUmVxdWVzdBIVCghlbmZvcmNlZBgBIAEoCEgAiAEBQgsKCV9lbmZvcmNlZCIXChVTZXRBY2Nlc3NNb2RlUmVzcG9uc2UiOQoQTGlzdFJvbGVzUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJKChFMaXN0Um9sZXNSZXNwb25zZRIcCgVyb2xlcxgBIAMoCzINLndlZnQudjEuUm9sZRIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkiIQoRRGVsZXRlUm9sZVJlcXVlc3QSDAoEbmFtZRgBIAEoCSIUChJEZWxldGVSb2xlUmVzcG9uc2UiIQoFR3JhbnQSDAoEcm9sZRgBIAEoCRIKCgJ0bxgCIAEoCSIUChJSZXZva2VSb2xlUmVzcG9uc2UiOgoRTGlzdEdyYW50c1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiTQoSTGlzdEdyYW50c1Jlc3BvbnNlEh4KBmdyYW50cxgBIAMoCzIOLndlZnQudjEuR3JhbnQSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIkcKEkNyZWF0ZVRva2VuUmVxdWVzdBIRCglwcmluY2lwYWwYASABKAkSDgoGZ3JvdXBzGAIgAygJEg4KBnR0bF9tcxgDIAEoBCJCChNDcmVhdGVUb2tlblJlc3BvbnNlEh0KBXRva2VuGAEgASgLMg4ud2VmdC52MS5Ub2tlbhIMCgR0ZXh0GAIgASgJIl4KBVRva2VuEgoKAmlkGAEgASgJEhEKCXByaW5jaXBhbBgCIAEoCRIOCgZncm91cHMYAyADKAkSEgoKY3JlYXRlZF9tcxgEIAEoAxISCgpleHBpcmVzX21zGAUgASgDIjoKEUxpc3RUb2tlbnNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIk0KEkxpc3RUb2tlbnNSZXNwb25zZRIeCgZ0b2tlbnMYASADKAsyDi53ZWZ0LnYxLlRva2VuEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSIuChJSZXZva2VUb2tlblJlcXVlc3QSCgoCaWQYASABKAkSDAoEbGFzdBgCIAEoCCIVChNSZXZva2VUb2tlblJlc3BvbnNlIloKBFVzZXISDAoEbmFtZRgBIAEoCRIXCg9rYWZrYV9uYW1lc3BhY2UYAiABKAkSKwoKbWVjaGFuaXNtcxgDIAMoDjIXLndlZnQudjEuU2NyYW1NZWNoYW5pc20iYgoOU2V0VXNlclJlcXVlc3QSDAoEbmFtZRgBIAEoCRIQCghwYXNzd29yZBgCIAEoCRIcCg9rYWZrYV9uYW1lc3BhY2UYAyABKAlIAIgBAUISChBfa2Fma2FfbmFtZXNwYWNlIjkKEExpc3RVc2Vyc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiSgoRTGlzdFVzZXJzUmVzcG9uc2USHAoFdXNlcnMYASADKAsyDS53ZWZ0LnYxLlVzZXISFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIiEKEURlbGV0ZVVzZXJSZXF1ZXN0EgwKBG5hbWUYASABKAkiFAoSRGVsZXRlVXNlclJlc3BvbnNlIocBCg9TY3JhbUNyZWRlbnRpYWwSKgoJbWVjaGFuaXNtGAEgASgOMhcud2VmdC52MS5TY3JhbU1lY2hhbmlzbRISCgppdGVyYXRpb25zGAIgASgNEgwKBHNhbHQYAyABKAwSEgoKc3RvcmVkX2tleRgEIAEoDBISCgpzZXJ2ZXJfa2V5GAUgASgMIo0BCglTYXZlZFVzZXISCgoCaWQYASABKAYSDAoEbmFtZRgCIAEoCRIXCg9rYWZrYV9uYW1lc3BhY2UYAyABKAkSLQoLY3JlZGVudGlhbHMYBCADKAsyGC53ZWZ0LnYxLlNjcmFtQ3JlZGVudGlhbBIeChZoYXNfc2VwYXJhdGVfcGFzc3dvcmRzGAUgASgIIhQKEkV4cG9ydFVzZXJzUmVxdWVzdCJTCgpTYXZlZFVzZXJzEiEKBXVzZXJzGAEgAygLMhIud2VmdC52MS5TYXZlZFVzZXISDwoHZGVsZXRlZBgCIAMoBhIRCghyZXBsYWNlcxjUAiABKAgiFgoUUmVzdG9yZVVzZXJzUmVzcG9uc2UinQEKBVF1b3RhEhEKCW5hbWVzcGFjZRgBIAEoCRISCgp0b3BpY3NfbWF4GAIgASgNEiAKGHB1Ymxpc2hfYnl0ZXNfcGVyX3NlY29uZBgDIAEoBBIYChBjYWxsc19wZXJfc2Vjb25kGAQgASgNEhcKD2Nvbm5lY3Rpb25zX21heBgFIAEoDRIYChBzdG9yZWRfYnl0ZXNfbWF4GAYgASgEIjoKEUxpc3RRdW90YXNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIk0KEkxpc3RRdW90YXNSZXNwb25zZRIeCgZxdW90YXMYASADKAsyDi53ZWZ0LnYxLlF1b3RhEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSrdAQoKUGVybWlzc2lvbhIaChZQRVJNSVNTSU9OX1VOU1BFQ0lGSUVEEAASFgoSUEVSTUlTU0lPTl9QVUJMSVNIEAESGAoUUEVSTUlTU0lPTl9TVUJTQ1JJQkUQAhITCg9QRVJNSVNTSU9OX0NBTEwQAxIXChNQRVJNSVNTSU9OX1JFR0lTVEVSEAQSFAoQUEVSTUlTU0lPTl9BRE1JThAFEhIKDlBFUk1JU1NJT05fVEFQEAYSFAoQUEVSTUlTU0lPTl9TRVJWRRAHEhMKD1BFUk1JU1NJT05fUkVBRBAIKmsKDlNjcmFtTWVjaGFuaXNtEh8KG1NDUkFNX01FQ0hBTklTTV9VTlNQRUNJRklFRBAAEhsKF1NDUkFNX01FQ0hBTklTTV9TSEFfMjU2EAESGwoXU0NSQU1fTUVDSEFOSVNNX1NIQV81MTIQAjLMCAoGQWNjZXNzEicKB1NldFJvbGUSDS53ZWZ0LnYxLlJvbGUaDS53ZWZ0LnYxLlJvbGUSQgoJTGlzdFJvbGVzEhkud2VmdC52MS5MaXN0Um9sZXNSZXF1ZXN0Ghoud2VmdC52MS5MaXN0Um9sZXNSZXNwb25zZRJFCgpEZWxldGVSb2xlEhoud2VmdC52MS5EZWxldGVSb2xlUmVxdWVzdBobLndlZnQudjEuRGVsZXRlUm9sZVJlc3BvbnNlEisKCUdyYW50Um9sZRIOLndlZnQudjEuR3JhbnQaDi53ZWZ0LnYxLkdyYW50EjkKClJldm9rZVJvbGUSDi53ZWZ0LnYxLkdyYW50Ghsud2VmdC52MS5SZXZva2VSb2xlUmVzcG9uc2USRQoKTGlzdEdyYW50cxIaLndlZnQudjEuTGlzdEdyYW50c1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RHcmFudHNSZXNwb25zZRJICgtDcmVhdGVUb2tlbhIbLndlZnQudjEuQ3JlYXRlVG9rZW5SZXF1ZXN0Ghwud2VmdC52MS5DcmVhdGVUb2tlblJlc3BvbnNlEkUKCkxpc3RUb2tlbnMSGi53ZWZ0LnYxLkxpc3RUb2tlbnNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0VG9rZW5zUmVzcG9uc2USSAoLUmV2b2tlVG9rZW4SGy53ZWZ0LnYxLlJldm9rZVRva2VuUmVxdWVzdBocLndlZnQudjEuUmV2b2tlVG9rZW5SZXNwb25zZRIxCgdTZXRVc2VyEhcud2VmdC52MS5TZXRVc2VyUmVxdWVzdBoNLndlZnQudjEuVXNlchJCCglMaXN0VXNlcnMSGS53ZWZ0LnYxLkxpc3RVc2Vyc1JlcXVlc3QaGi53ZWZ0LnYxLkxpc3RVc2Vyc1Jlc3BvbnNlEkUKCkRlbGV0ZVVzZXISGi53ZWZ0LnYxLkRlbGV0ZVVzZXJSZXF1ZXN0Ghsud2VmdC52MS5EZWxldGVVc2VyUmVzcG9uc2USPwoLRXhwb3J0VXNlcnMSGy53ZWZ0LnYxLkV4cG9ydFVzZXJzUmVxdWVzdBoTLndlZnQudjEuU2F2ZWRVc2VycxJCCgxSZXN0b3JlVXNlcnMSEy53ZWZ0LnYxLlNhdmVkVXNlcnMaHS53ZWZ0LnYxLlJlc3RvcmVVc2Vyc1Jlc3BvbnNlEk4KDVNldEFjY2Vzc01vZGUSHS53ZWZ0LnYxLlNldEFjY2Vzc01vZGVSZXF1ZXN0Gh4ud2VmdC52MS5TZXRBY2Nlc3NNb2RlUmVzcG9uc2USKgoIU2V0UXVvdGESDi53ZWZ0LnYxLlF1b3RhGg4ud2VmdC52MS5RdW90YRJFCgpMaXN0UXVvdGFzEhoud2VmdC52MS5MaXN0UXVvdGFzUmVxdWVzdBobLndlZnQudjEuTGlzdFF1b3Rhc1Jlc3BvbnNlQjAKB3dlZnQudjFCC0FjY2Vzc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw");
 
 /**
  * A set of permissions on topics and services. In patterns, `*` matches any text.
@@ -65,6 +65,14 @@ export type Role = Message<"weft.v1.Role"> & {
    * @generated from field: bool trial = 7;
    */
   trial: boolean;
+
+  /**
+   * Patterns of the consumer groups that the `subscribe` permission covers on the role's topics, whoever has created them.
+   * Without such a pattern, a group belongs to its creator. Requires feature level 7.
+   *
+   * @generated from field: repeated string groups = 8;
+   */
+  groups: string[];
 };
 
 /**
@@ -73,6 +81,38 @@ export type Role = Message<"weft.v1.Role"> & {
  */
 export const RoleSchema: GenMessage<Role> = /*@__PURE__*/
   messageDesc(file_weft_v1_access, 0);
+
+/**
+ * @generated from message weft.v1.SetAccessModeRequest
+ */
+export type SetAccessModeRequest = Message<"weft.v1.SetAccessModeRequest"> & {
+  /**
+   * Whether access control is on. Required.
+   *
+   * @generated from field: optional bool enforced = 1;
+   */
+  enforced?: boolean | undefined;
+};
+
+/**
+ * Describes the message weft.v1.SetAccessModeRequest.
+ * Use `create(SetAccessModeRequestSchema)` to create a new message.
+ */
+export const SetAccessModeRequestSchema: GenMessage<SetAccessModeRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 1);
+
+/**
+ * @generated from message weft.v1.SetAccessModeResponse
+ */
+export type SetAccessModeResponse = Message<"weft.v1.SetAccessModeResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.SetAccessModeResponse.
+ * Use `create(SetAccessModeResponseSchema)` to create a new message.
+ */
+export const SetAccessModeResponseSchema: GenMessage<SetAccessModeResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 2);
 
 /**
  * @generated from message weft.v1.ListRolesRequest
@@ -98,7 +138,7 @@ export type ListRolesRequest = Message<"weft.v1.ListRolesRequest"> & {
  * Use `create(ListRolesRequestSchema)` to create a new message.
  */
 export const ListRolesRequestSchema: GenMessage<ListRolesRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 1);
+  messageDesc(file_weft_v1_access, 3);
 
 /**
  * @generated from message weft.v1.ListRolesResponse
@@ -122,7 +162,7 @@ export type ListRolesResponse = Message<"weft.v1.ListRolesResponse"> & {
  * Use `create(ListRolesResponseSchema)` to create a new message.
  */
 export const ListRolesResponseSchema: GenMessage<ListRolesResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 2);
+  messageDesc(file_weft_v1_access, 4);
 
 /**
  * @generated from message weft.v1.DeleteRoleRequest
@@ -139,7 +179,7 @@ export type DeleteRoleRequest = Message<"weft.v1.DeleteRoleRequest"> & {
  * Use `create(DeleteRoleRequestSchema)` to create a new message.
  */
 export const DeleteRoleRequestSchema: GenMessage<DeleteRoleRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 3);
+  messageDesc(file_weft_v1_access, 5);
 
 /**
  * @generated from message weft.v1.DeleteRoleResponse
@@ -152,7 +192,7 @@ export type DeleteRoleResponse = Message<"weft.v1.DeleteRoleResponse"> & {
  * Use `create(DeleteRoleResponseSchema)` to create a new message.
  */
 export const DeleteRoleResponseSchema: GenMessage<DeleteRoleResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 4);
+  messageDesc(file_weft_v1_access, 6);
 
 /**
  * The assignment of a role.
@@ -179,7 +219,7 @@ export type Grant = Message<"weft.v1.Grant"> & {
  * Use `create(GrantSchema)` to create a new message.
  */
 export const GrantSchema: GenMessage<Grant> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 5);
+  messageDesc(file_weft_v1_access, 7);
 
 /**
  * @generated from message weft.v1.RevokeRoleResponse
@@ -192,7 +232,7 @@ export type RevokeRoleResponse = Message<"weft.v1.RevokeRoleResponse"> & {
  * Use `create(RevokeRoleResponseSchema)` to create a new message.
  */
 export const RevokeRoleResponseSchema: GenMessage<RevokeRoleResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 6);
+  messageDesc(file_weft_v1_access, 8);
 
 /**
  * @generated from message weft.v1.ListGrantsRequest
@@ -218,7 +258,7 @@ export type ListGrantsRequest = Message<"weft.v1.ListGrantsRequest"> & {
  * Use `create(ListGrantsRequestSchema)` to create a new message.
  */
 export const ListGrantsRequestSchema: GenMessage<ListGrantsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 7);
+  messageDesc(file_weft_v1_access, 9);
 
 /**
  * @generated from message weft.v1.ListGrantsResponse
@@ -242,7 +282,7 @@ export type ListGrantsResponse = Message<"weft.v1.ListGrantsResponse"> & {
  * Use `create(ListGrantsResponseSchema)` to create a new message.
  */
 export const ListGrantsResponseSchema: GenMessage<ListGrantsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 8);
+  messageDesc(file_weft_v1_access, 10);
 
 /**
  * @generated from message weft.v1.CreateTokenRequest
@@ -275,7 +315,7 @@ export type CreateTokenRequest = Message<"weft.v1.CreateTokenRequest"> & {
  * Use `create(CreateTokenRequestSchema)` to create a new message.
  */
 export const CreateTokenRequestSchema: GenMessage<CreateTokenRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 9);
+  messageDesc(file_weft_v1_access, 11);
 
 /**
  * @generated from message weft.v1.CreateTokenResponse
@@ -299,7 +339,7 @@ export type CreateTokenResponse = Message<"weft.v1.CreateTokenResponse"> & {
  * Use `create(CreateTokenResponseSchema)` to create a new message.
  */
 export const CreateTokenResponseSchema: GenMessage<CreateTokenResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 10);
+  messageDesc(file_weft_v1_access, 12);
 
 /**
  * @generated from message weft.v1.Token
@@ -342,7 +382,7 @@ export type Token = Message<"weft.v1.Token"> & {
  * Use `create(TokenSchema)` to create a new message.
  */
 export const TokenSchema: GenMessage<Token> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 11);
+  messageDesc(file_weft_v1_access, 13);
 
 /**
  * @generated from message weft.v1.ListTokensRequest
@@ -368,7 +408,7 @@ export type ListTokensRequest = Message<"weft.v1.ListTokensRequest"> & {
  * Use `create(ListTokensRequestSchema)` to create a new message.
  */
 export const ListTokensRequestSchema: GenMessage<ListTokensRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 12);
+  messageDesc(file_weft_v1_access, 14);
 
 /**
  * @generated from message weft.v1.ListTokensResponse
@@ -392,7 +432,7 @@ export type ListTokensResponse = Message<"weft.v1.ListTokensResponse"> & {
  * Use `create(ListTokensResponseSchema)` to create a new message.
  */
 export const ListTokensResponseSchema: GenMessage<ListTokensResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 13);
+  messageDesc(file_weft_v1_access, 15);
 
 /**
  * @generated from message weft.v1.RevokeTokenRequest
@@ -417,7 +457,7 @@ export type RevokeTokenRequest = Message<"weft.v1.RevokeTokenRequest"> & {
  * Use `create(RevokeTokenRequestSchema)` to create a new message.
  */
 export const RevokeTokenRequestSchema: GenMessage<RevokeTokenRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 14);
+  messageDesc(file_weft_v1_access, 16);
 
 /**
  * @generated from message weft.v1.RevokeTokenResponse
@@ -430,7 +470,7 @@ export type RevokeTokenResponse = Message<"weft.v1.RevokeTokenResponse"> & {
  * Use `create(RevokeTokenResponseSchema)` to create a new message.
  */
 export const RevokeTokenResponseSchema: GenMessage<RevokeTokenResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 15);
+  messageDesc(file_weft_v1_access, 17);
 
 /**
  * A principal that authenticates with a password.
@@ -465,7 +505,7 @@ export type User = Message<"weft.v1.User"> & {
  * Use `create(UserSchema)` to create a new message.
  */
 export const UserSchema: GenMessage<User> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 16);
+  messageDesc(file_weft_v1_access, 18);
 
 /**
  * @generated from message weft.v1.SetUserRequest
@@ -496,7 +536,7 @@ export type SetUserRequest = Message<"weft.v1.SetUserRequest"> & {
  * Use `create(SetUserRequestSchema)` to create a new message.
  */
 export const SetUserRequestSchema: GenMessage<SetUserRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 17);
+  messageDesc(file_weft_v1_access, 19);
 
 /**
  * @generated from message weft.v1.ListUsersRequest
@@ -522,7 +562,7 @@ export type ListUsersRequest = Message<"weft.v1.ListUsersRequest"> & {
  * Use `create(ListUsersRequestSchema)` to create a new message.
  */
 export const ListUsersRequestSchema: GenMessage<ListUsersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 18);
+  messageDesc(file_weft_v1_access, 20);
 
 /**
  * @generated from message weft.v1.ListUsersResponse
@@ -546,7 +586,7 @@ export type ListUsersResponse = Message<"weft.v1.ListUsersResponse"> & {
  * Use `create(ListUsersResponseSchema)` to create a new message.
  */
 export const ListUsersResponseSchema: GenMessage<ListUsersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 19);
+  messageDesc(file_weft_v1_access, 21);
 
 /**
  * @generated from message weft.v1.DeleteUserRequest
@@ -563,7 +603,7 @@ export type DeleteUserRequest = Message<"weft.v1.DeleteUserRequest"> & {
  * Use `create(DeleteUserRequestSchema)` to create a new message.
  */
 export const DeleteUserRequestSchema: GenMessage<DeleteUserRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 20);
+  messageDesc(file_weft_v1_access, 22);
 
 /**
  * @generated from message weft.v1.DeleteUserResponse
@@ -576,7 +616,7 @@ export type DeleteUserResponse = Message<"weft.v1.DeleteUserResponse"> & {
  * Use `create(DeleteUserResponseSchema)` to create a new message.
  */
 export const DeleteUserResponseSchema: GenMessage<DeleteUserResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 21);
+  messageDesc(file_weft_v1_access, 23);
 
 /**
  * Verifies a password. A client cannot authenticate with it, but its holder can test guesses of the password.
@@ -617,7 +657,7 @@ export type ScramCredential = Message<"weft.v1.ScramCredential"> & {
  * Use `create(ScramCredentialSchema)` to create a new message.
  */
 export const ScramCredentialSchema: GenMessage<ScramCredential> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 22);
+  messageDesc(file_weft_v1_access, 24);
 
 /**
  * A user as it is stored.
@@ -665,7 +705,7 @@ export type SavedUser = Message<"weft.v1.SavedUser"> & {
  * Use `create(SavedUserSchema)` to create a new message.
  */
 export const SavedUserSchema: GenMessage<SavedUser> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 23);
+  messageDesc(file_weft_v1_access, 25);
 
 /**
  * @generated from message weft.v1.ExportUsersRequest
@@ -678,7 +718,7 @@ export type ExportUsersRequest = Message<"weft.v1.ExportUsersRequest"> & {
  * Use `create(ExportUsersRequestSchema)` to create a new message.
  */
 export const ExportUsersRequestSchema: GenMessage<ExportUsersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 24);
+  messageDesc(file_weft_v1_access, 26);
 
 /**
  * @generated from message weft.v1.SavedUsers
@@ -709,7 +749,7 @@ export type SavedUsers = Message<"weft.v1.SavedUsers"> & {
  * Use `create(SavedUsersSchema)` to create a new message.
  */
 export const SavedUsersSchema: GenMessage<SavedUsers> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 25);
+  messageDesc(file_weft_v1_access, 27);
 
 /**
  * @generated from message weft.v1.RestoreUsersResponse
@@ -722,7 +762,7 @@ export type RestoreUsersResponse = Message<"weft.v1.RestoreUsersResponse"> & {
  * Use `create(RestoreUsersResponseSchema)` to create a new message.
  */
 export const RestoreUsersResponseSchema: GenMessage<RestoreUsersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 26);
+  messageDesc(file_weft_v1_access, 28);
 
 /**
  * Resource and rate limits of a namespace; 0 means no limit. Rate and connection limits are cluster-wide: each node
@@ -780,7 +820,7 @@ export type Quota = Message<"weft.v1.Quota"> & {
  * Use `create(QuotaSchema)` to create a new message.
  */
 export const QuotaSchema: GenMessage<Quota> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 27);
+  messageDesc(file_weft_v1_access, 29);
 
 /**
  * @generated from message weft.v1.ListQuotasRequest
@@ -806,7 +846,7 @@ export type ListQuotasRequest = Message<"weft.v1.ListQuotasRequest"> & {
  * Use `create(ListQuotasRequestSchema)` to create a new message.
  */
 export const ListQuotasRequestSchema: GenMessage<ListQuotasRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 28);
+  messageDesc(file_weft_v1_access, 30);
 
 /**
  * @generated from message weft.v1.ListQuotasResponse
@@ -830,7 +870,7 @@ export type ListQuotasResponse = Message<"weft.v1.ListQuotasResponse"> & {
  * Use `create(ListQuotasResponseSchema)` to create a new message.
  */
 export const ListQuotasResponseSchema: GenMessage<ListQuotasResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 29);
+  messageDesc(file_weft_v1_access, 31);
 
 /**
  * A permission that a role can include.
@@ -851,7 +891,7 @@ export enum Permission {
   PUBLISH = 1,
 
   /**
-   * Observe topics, and consume from, create, change and delete their groups.
+   * Observe topics, create groups, and consume from, change and delete one's own groups. See `Role.groups`.
    *
    * @generated from enum value: PERMISSION_SUBSCRIBE = 2;
    */
@@ -892,6 +932,14 @@ export enum Permission {
    * @generated from enum value: PERMISSION_SERVE = 7;
    */
   SERVE = 7,
+
+  /**
+   * Read a topic's events and keys without a group, which changes nothing. PERMISSION_SUBSCRIBE includes it. Requires
+   * feature level 7.
+   *
+   * @generated from enum value: PERMISSION_READ = 8;
+   */
+  READ = 8,
 }
 
 /**
@@ -929,8 +977,8 @@ export const ScramMechanismSchema: GenEnum<ScramMechanism> = /*@__PURE__*/
   enumDesc(file_weft_v1_access, 1);
 
 /**
- * Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
- * `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
+ * Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
+ * administrators may call this service. Any node can serve these requests.
  *
  * @generated from service weft.v1.Access
  */
@@ -1080,6 +1128,17 @@ export const Access: GenService<{
     methodKind: "unary";
     input: typeof SavedUsersSchema;
     output: typeof RestoreUsersResponseSchema;
+  },
+  /**
+   * Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
+   * A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
+   *
+   * @generated from rpc weft.v1.Access.SetAccessMode
+   */
+  setAccessMode: {
+    methodKind: "unary";
+    input: typeof SetAccessModeRequestSchema;
+    output: typeof SetAccessModeResponseSchema;
   },
   /**
    * Replaces a namespace's quota. A quota without any limit removes the quota.

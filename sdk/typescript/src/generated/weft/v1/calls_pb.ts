@@ -181,7 +181,7 @@ export const ListFailedCallsResponseSchema: GenMessage<ListFailedCallsResponse> 
   messageDesc(file_weft_v1_calls, 4);
 
 /**
- * A queued call in the state FAILED or OUTCOME_UNKNOWN.
+ * A queued call in the state FAILED, EXPIRED or OUTCOME_UNKNOWN.
  *
  * @generated from message weft.v1.FailedCall
  */
@@ -466,7 +466,8 @@ export const Calls: GenService<{
     output: typeof QueuedCallSchema;
   },
   /**
-   * Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
+   * Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
+   * administrators.
    *
    * @generated from rpc weft.v1.Calls.ListFailedCalls
    */
@@ -476,8 +477,8 @@ export const Calls: GenService<{
     output: typeof ListFailedCallsResponseSchema;
   },
   /**
-   * Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
-   * cluster administrators.
+   * Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
+   * Only for cluster administrators.
    *
    * @generated from rpc weft.v1.Calls.RedriveCall
    */
