@@ -30,7 +30,7 @@ pub(crate) struct KafkaBrokers {
 /// # Errors
 /// Explains how to install what is missing.
 pub(crate) fn find(jars: &Path) -> Result<()> {
-    installed("javac", "install a JDK, 17 or newer")?;
+    installed("javac", "install a JDK, 25 or newer")?;
     let is_tools = |file: fs::DirEntry| file.file_name().to_string_lossy().starts_with("kafka-tools-4");
     let has_tools = fs::read_dir(jars).is_ok_and(|files| files.flatten().any(is_tools));
     let remedy = "fetch them with `mvn -f checks/bench/kafka dependency:copy-dependencies`";
