@@ -16,7 +16,7 @@ use crate::release;
 const EXEMPT_FILES: &str = include_str!("../../lint/exempt.txt");
 const ESLINT_CONFIG: &str = include_str!("../../lint/eslint.config.mjs");
 
-const RUFF: &str = "ruff==0.17.8";
+const RUFF: &str = "ruff==0.17.9";
 const MYPY: &str = "mypy==2.5.0";
 const ESLINT_PACKAGES: [&str; 3] = ["eslint@10.17.0", "@eslint/js@10.0.1", "globals@17.15.1"];
 
