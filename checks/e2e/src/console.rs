@@ -14,7 +14,7 @@ use crate::python_harness;
 use crate::report::Report;
 
 /// The npm packages that the program needs in addition to the common ones.
-pub(crate) const PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.1"];
+pub(crate) const PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.2"];
 /// The number of cases that must run: twenty pages in four views, seven user actions, and two ways for a page to
 /// receive events.
 const CASES: usize = 20 * 4 + 7 + 2;

@@ -20,7 +20,7 @@ pub(crate) struct Source {
 impl Source {
     /// Selects a package of a module. `module` includes the version, as in a `go.mod`.
     pub(crate) fn of(module: &str, package: &str) -> Source {
-        Source { module: format!("go 1.24\n\nrequire {module}\n"), package: package.to_owned() }
+        Source { module: format!("go 1.27\n\nrequire {module}\n"), package: package.to_owned() }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::report::{Case, Report};
 use crate::{harness, python_harness};
 
 const H2SPEC: &str = "github.com/summerwind/h2spec v2.2.1+incompatible";
-const GRPC: &str = "google.golang.org/grpc v1.84.0";
+const GRPC: &str = "google.golang.org/grpc v1.86.0";
 const CONFORMANCE: &str = "connectrpc.com/conformance v1.0.7";
 
 /// h2spec, gRPC's cases over one and two hops, and the conformance suite. Each installed proxy adds one.

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::go::{Source, build, cache};
 use crate::python::Python;
 
-const HELM: &str = "3.20.2";
+const HELM: &str = "3.22.2";
 
 fn build_helm(cache: &Path) -> Result<()> {
     build(&helm_in(cache), || Ok(Source::of(&format!("helm.sh/helm/v3 v{HELM}"), "helm.sh/helm/v3/cmd/helm")))
