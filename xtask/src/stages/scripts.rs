@@ -27,7 +27,7 @@ pub(super) fn check() -> Result<()> {
 
     let python = checked_files(&files, &["py"]);
     if !python.is_empty() {
-        run(python_tool(RUFF)?.args(["check", "--no-cache"]).args(&python))?;
+        run(python_tool(RUFF)?.args(["check", "--no-cache", "--target-version", "py315"]).args(&python))?;
     }
     let sources: Vec<&str> = python.into_iter().filter(|path| !is_test(path)).collect();
     if !sources.is_empty() {
