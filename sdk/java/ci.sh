@@ -7,13 +7,13 @@ root=$(cd "$sdk/../.." && pwd)
 build=$(realpath -m "${WEFT_SDK_BUILD:-$root/target/sdk/java}")
 WEFT_BIN=$(realpath -m "${WEFT_BIN:-${CARGO_TARGET_DIR:-$root/target}/debug/weft}")
 export WEFT_BIN
-dependency_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.8.1
-shade_plugin=org.apache.maven.plugins:maven-shade-plugin:3.6.1
-install_plugin=org.apache.maven.plugins:maven-install-plugin:3.1.3
-newest_opentelemetry=1.68.0
+dependency_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.11.0
+shade_plugin=org.apache.maven.plugins:maven-shade-plugin:3.6.2
+install_plugin=org.apache.maven.plugins:maven-install-plugin:3.2.0
+newest_opentelemetry=1.69.1
 # This release lacks the base classes of code that was generated for protobuf 3.
 unsupported_protobuf=4.26.1
-jnats_version=2.23.0
+jnats_version=2.27.0
 # Short-lived JVMs use less CPU time without the optimizing compiler and parallel collection.
 quick=(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData)
 scratch=
@@ -42,7 +42,7 @@ compile() {
   mapfile -t sources < <(find "$@" -name '*.java')
   rm -rf "$output"
   mkdir -p "$output"
-  javac "${quick[@]/#/-J}" -encoding UTF-8 -proc:none -Xlint:all -Werror -d "$output" -cp "$class_path" "${sources[@]}" >&2
+  javac "${quick[@]/#/-J}" -proc:none -Xlint:all -Werror -d "$output" -cp "$class_path" "${sources[@]}" >&2
 }
 
 fingerprint() {
