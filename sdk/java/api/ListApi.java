@@ -18,8 +18,8 @@ import java.util.jar.JarFile;
 import java.util.stream.Collectors;
 
 /**
- * Prints the public API of the jar {@code args[0]}, in the format of checks/compat/check-api.sh. The jar must be on the class
- * path.
+ * Prints the public API of the jar {@code args[0]}, in the format of checks/compat/check-api.sh.
+ * The jar must be on the class path.
  */
 public final class ListApi {
   private static final String GENERATED_DIRECTORY = "weft/v1/";
@@ -58,8 +58,10 @@ public final class ListApi {
     List<Constructor<?>> constructors =
         Arrays.stream(type.getDeclaredConstructors()).filter(ListApi::isVisible).toList();
     constructors.forEach(constructor -> add(subject, "new" + signature(constructor)));
-    boolean isExtensible = !Modifier.isFinal(type.getModifiers()) && !type.isSealed()
-        && (type.isInterface() || !constructors.isEmpty());
+    boolean isExtensible =
+        !Modifier.isFinal(type.getModifiers())
+            && !type.isSealed()
+            && (type.isInterface() || !constructors.isEmpty());
     if (isExtensible) {
       add(subject, "can be extended");
     }
@@ -102,7 +104,9 @@ public final class ListApi {
   private void addMember(String owner, Member member, boolean isExtensible) {
     String subject = owner + "." + member.getName();
     int modifiers = member.getModifiers();
-    String prefix = Modifier.toString(modifiers & (Modifier.PUBLIC | Modifier.PROTECTED | Modifier.STATIC)) + " ";
+    String prefix =
+        Modifier.toString(modifiers & (Modifier.PUBLIC | Modifier.PROTECTED | Modifier.STATIC))
+            + " ";
     if (member instanceof Field field) {
       add(subject, prefix + field.getGenericType().getTypeName());
       if (!Modifier.isFinal(modifiers)) {
@@ -119,25 +123,33 @@ public final class ListApi {
     }
   }
 
-  /** Includes checked exceptions, because both adding and removing one breaks the compilation of callers. */
+  /**
+   * Includes checked exceptions, because both adding and removing one breaks the compilation of
+   * callers.
+   */
   private static String signature(Executable executable) {
     String parameters = names(executable.getGenericParameterTypes(), ", ");
     if (executable.isVarArgs()) {
       parameters = parameters.replaceFirst("\\[]$", "...");
     }
-    String checked = Arrays.stream(executable.getExceptionTypes())
-        .filter(type -> !RuntimeException.class.isAssignableFrom(type) && !Error.class.isAssignableFrom(type))
-        .map(Class::getName)
-        .sorted()
-        .collect(Collectors.joining(", "));
+    String checked =
+        Arrays.stream(executable.getExceptionTypes())
+            .filter(type ->
+                !RuntimeException.class.isAssignableFrom(type)
+                    && !Error.class.isAssignableFrom(type))
+            .map(Class::getName)
+            .sorted()
+            .collect(Collectors.joining(", "));
     String clause = checked.isEmpty() ? "" : " throws " + checked;
     return typeParameters(executable.getTypeParameters()) + "(" + parameters + ")" + clause;
   }
 
   private static String typeParameters(TypeVariable<?>[] variables) {
-    return variables.length == 0 ? "" : Arrays.stream(variables)
-        .map(variable -> variable.getName() + " extends " + names(variable.getBounds(), " & "))
-        .collect(Collectors.joining(", ", "<", ">"));
+    return variables.length == 0
+        ? ""
+        : Arrays.stream(variables)
+            .map(variable -> variable.getName() + " extends " + names(variable.getBounds(), " & "))
+            .collect(Collectors.joining(", ", "<", ">"));
   }
 
   private static String names(Type[] types, String separator) {

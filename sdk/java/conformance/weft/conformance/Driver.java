@@ -250,13 +250,12 @@ public final class Driver {
     }
     List<String> changes = new CopyOnWriteArrayList<>();
     CompletableFuture<Void> closeReport = new CompletableFuture<>();
-    builder.onStateChange(
-        (state, cause) -> {
-          changes.add(name(state));
-          if (state == ConnectionState.CLOSED) {
-            closeReport.complete(null);
-          }
-        });
+    builder.onStateChange((state, cause) -> {
+      changes.add(name(state));
+      if (state == ConnectionState.CLOSED) {
+        closeReport.complete(null);
+      }
+    });
 
     String name = command.text("client");
     clients.put(name, builder.connect());
@@ -372,11 +371,10 @@ public final class Driver {
                   command.has("max_wait_ms")
                       ? command.millis("max_wait_ms")
                       : Duration.ofMillis(100))
-              .startBatch(
-                  batch -> {
-                    emit(command, "batch", batch.stream().map(Driver::started).toList());
-                    batch.forEach(Driver::failIfRequested);
-                  });
+              .startBatch(batch -> {
+                emit(command, "batch", batch.stream().map(Driver::started).toList());
+                batch.forEach(Driver::failIfRequested);
+              });
       case "typed" ->
           builder.startTyped(Codec.JSON, (delivery, value) -> printValue(command, delivery, value));
       case "deletions" ->

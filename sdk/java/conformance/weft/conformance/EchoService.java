@@ -51,13 +51,12 @@ final class EchoService implements MethodDescriptor.Marshaller<byte[]> {
   byte[] call(Channel channel, Json command) {
     Metadata headers = new Metadata();
     Map.of("key", "weft-key", "idempotency_key", "idempotency-key")
-        .forEach(
-            (field, name) -> {
-              if (command.has(field)) {
-                headers.put(
-                    Metadata.Key.of(name, Metadata.ASCII_STRING_MARSHALLER), command.text(field));
-              }
-            });
+        .forEach((field, name) -> {
+          if (command.has(field)) {
+            headers.put(
+                Metadata.Key.of(name, Metadata.ASCII_STRING_MARSHALLER), command.text(field));
+          }
+        });
     Channel keyed =
         ClientInterceptors.intercept(channel, MetadataUtils.newAttachHeadersInterceptor(headers));
     return ClientCalls.blockingUnaryCall(

@@ -99,20 +99,19 @@ public final class CallQueue {
     long waitMs = Math.max(1, Math.min(deadline.timeRemaining(TimeUnit.MILLISECONDS), POLL_MS_MAX));
     GetCallRequest request = GetCallRequest.newBuilder().setId(id).setWaitMs((int) waitMs).build();
     send(CallsGrpc.getGetCallMethod(), request, waitMs + timeoutMs)
-        .whenComplete(
-            (call, error) -> {
-              if (error != null) {
-                result.completeExceptionally(error);
-              } else if (call.getState() != CallState.CALL_STATE_QUEUED
-                  && call.getState() != CallState.CALL_STATE_RUNNING) {
-                result.complete(call);
-              } else if (deadline.isExpired()) {
-                result.completeExceptionally(
-                    Errors.deadline(RetryClass.IF_IDEMPOTENT, "the queued call did not finish"));
-              } else if (!result.isDone()) {
-                poll(id, deadline, result);
-              }
-            });
+        .whenComplete((call, error) -> {
+          if (error != null) {
+            result.completeExceptionally(error);
+          } else if (call.getState() != CallState.CALL_STATE_QUEUED
+              && call.getState() != CallState.CALL_STATE_RUNNING) {
+            result.complete(call);
+          } else if (deadline.isExpired()) {
+            result.completeExceptionally(
+                Errors.deadline(RetryClass.IF_IDEMPOTENT, "the queued call did not finish"));
+          } else if (!result.isDone()) {
+            poll(id, deadline, result);
+          }
+        });
   }
 
   private <Q> CompletableFuture<QueuedCall> send(

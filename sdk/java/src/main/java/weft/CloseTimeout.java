@@ -52,12 +52,11 @@ final class CloseTimeout {
   /** Returns a future that succeeds when a step is done or its time is up. */
   CompletableFuture<Void> bound(CompletableFuture<?> step) {
     return loop.within(step, nextWaitMs())
-        .thenRun(
-            () -> {
-              if (!step.isDone()) {
-                markExpired();
-              }
-            });
+        .thenRun(() -> {
+          if (!step.isDone()) {
+            markExpired();
+          }
+        });
   }
 
   /** Waits until a resource has closed, and throws DEADLINE if a wait was cut short. */

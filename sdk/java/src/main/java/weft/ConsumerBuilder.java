@@ -225,7 +225,9 @@ public final class ConsumerBuilder {
 
   private void update(String topic) {
     try {
-      client.topics().changeGroup(topic, open.getGroup(), true, it -> it.mergeFrom(declared.build()));
+      client
+          .topics()
+          .changeGroup(topic, open.getGroup(), true, it -> it.mergeFrom(declared.build()));
     } catch (WeftException error) {
       // Joining creates a missing group with these settings.
       if (error.code() != Code.UNKNOWN_GROUP) {

@@ -160,13 +160,12 @@ final class DeliveryTable implements ReceivedEvent.Settler {
   /** Keeps the started deliveries for the next stream to claim. The node releases the others. */
   synchronized void onStreamLost(GroupStream stream) {
     removeWaiting(stream);
-    partitions.forEach(
-        (id, partition) -> {
-          if (id.stream() == stream) {
-            partition.epoch = 0;
-            partition.dispatch = 0;
-          }
-        });
+    partitions.forEach((id, partition) -> {
+      if (id.stream() == stream) {
+        partition.epoch = 0;
+        partition.dispatch = 0;
+      }
+    });
   }
 
   /** Returns a stream's deliveries that the application has, or whose outcomes are gathered. */
@@ -244,9 +243,8 @@ final class DeliveryTable implements ReceivedEvent.Settler {
   synchronized List<ReceivedEvent> extendable(GroupStream stream, long holdNanosMax) {
     long nowNanos = System.nanoTime();
     invalidate(
-        held(
-            delivery ->
-                delivery.state == State.TAKEN && nowNanos - delivery.takenNanos > holdNanosMax));
+        held(delivery ->
+            delivery.state == State.TAKEN && nowNanos - delivery.takenNanos > holdNanosMax));
     return held(delivery -> delivery.stream == stream);
   }
 

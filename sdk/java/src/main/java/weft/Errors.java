@@ -16,6 +16,7 @@ import weft.WeftException.RetryClass;
 /** Creates {@link WeftException}s from protocol errors, gRPC statuses and local failures. */
 final class Errors {
   private static final int REASON_BYTES_MAX = 1024;
+
   private Errors() {}
 
   static WeftException fromProto(weft.v1.Error error) {

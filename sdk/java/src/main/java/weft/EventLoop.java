@@ -103,11 +103,10 @@ final class EventLoop implements Executor {
   CompletableFuture<Void> within(CompletableFuture<?> future, long timeoutMs) {
     CompletableFuture<Void> done = new CompletableFuture<>();
     Future<?> timer = after(timeoutMs, () -> done.complete(null));
-    future.whenComplete(
-        (value, error) -> {
-          timer.cancel(false);
-          done.complete(null);
-        });
+    future.whenComplete((value, error) -> {
+      timer.cancel(false);
+      done.complete(null);
+    });
     return done;
   }
 

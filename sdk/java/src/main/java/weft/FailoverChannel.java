@@ -113,14 +113,13 @@ final class FailoverChannel extends Channel {
               ? connections.settings.requestTimeoutMs()
               : deadline.timeRemaining(TimeUnit.MILLISECONDS) + 1;
       CompletableFuture<NodeConnection> waiter = connections.connection(timeoutMs);
-      waiter.whenComplete(
-          (connection, error) -> {
-            if (error == null) {
-              ready.complete(connection);
-            } else {
-              ready.completeExceptionally(error);
-            }
-          });
+      waiter.whenComplete((connection, error) -> {
+        if (error == null) {
+          ready.complete(connection);
+        } else {
+          ready.completeExceptionally(error);
+        }
+      });
       ready.whenCompleteAsync((connection, error) -> waiter.cancel(false), connections.loop);
     }
 

@@ -57,7 +57,8 @@ final class ProducerSession
   private WeftException endError;
 
   private ProducerSession(WeftClient client, ProducerSettings settings) {
-    super(client.connections, EventsGrpc.getPublishStreamMethod(), StreamMonitor.PUBLISH_KEEP_ALIVE);
+    super(
+        client.connections, EventsGrpc.getPublishStreamMethod(), StreamMonitor.PUBLISH_KEEP_ALIVE);
     this.settings = settings;
     sharedSessions = client.sharedSessions;
   }
@@ -113,15 +114,14 @@ final class ProducerSession
     UnaryCall.idempotent(
             connections, EventsGrpc.getOpenProducerMethod(), request, settings.timeoutMs())
         .start()
-        .whenComplete(
-            (response, error) -> {
-              if (error instanceof WeftException failure) {
-                fail(failure);
-              } else {
-                identity = response;
-                start();
-              }
-            });
+        .whenComplete((response, error) -> {
+          if (error instanceof WeftException failure) {
+            fail(failure);
+          } else {
+            identity = response;
+            start();
+          }
+        });
   }
 
   /** Returns false once the session only waits for its last answers. */

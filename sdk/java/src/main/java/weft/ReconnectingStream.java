@@ -78,14 +78,13 @@ abstract class ReconnectingStream<Q, R> {
     }
     CompletableFuture<NodeConnection> waiter = connections.connection();
     pendingOpen = waiter;
-    waiter.whenComplete(
-        (connection, error) -> {
-          if (error == null) {
-            open(connection);
-          } else if (error instanceof WeftException rejection) {
-            restart(rejection);
-          }
-        });
+    waiter.whenComplete((connection, error) -> {
+      if (error == null) {
+        open(connection);
+      } else if (error instanceof WeftException rejection) {
+        restart(rejection);
+      }
+    });
   }
 
   final void stop() {

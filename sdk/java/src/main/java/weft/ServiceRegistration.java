@@ -163,19 +163,17 @@ public final class ServiceRegistration implements AutoCloseable {
         isRenewal
             ? call(ServicesGrpc.getRenewInstanceMethod(), renewal, client.requestTimeoutMs())
             : sendRegistration(client.requestTimeoutMs());
-    operation.whenComplete(
-        (value, error) -> {
-          if (error == null) {
-            return;
-          }
-          mustRegister = true;
-          if (isRenewal && isNotFound(error)) {
-            refresh();
-          } else {
-            EventLoop.LOG.log(
-                Level.WARNING, describe() + " was not renewed: " + error.getMessage());
-          }
-        });
+    operation.whenComplete((value, error) -> {
+      if (error == null) {
+        return;
+      }
+      mustRegister = true;
+      if (isRenewal && isNotFound(error)) {
+        refresh();
+      } else {
+        EventLoop.LOG.log(Level.WARNING, describe() + " was not renewed: " + error.getMessage());
+      }
+    });
   }
 
   CompletableFuture<Void> closeAsync(CloseTimeout timeout) {
@@ -202,13 +200,12 @@ public final class ServiceRegistration implements AutoCloseable {
     DeregisterInstanceRequest removal =
         DeregisterInstanceRequest.newBuilder().setInstance(instanceId).build();
     return call(ServicesGrpc.getDeregisterInstanceMethod(), removal, client.requestTimeoutMs())
-        .whenComplete(
-            (response, error) -> {
-              if (error != null && !isNotFound(error)) {
-                EventLoop.LOG.log(
-                    Level.WARNING, describe() + " was not deregistered: " + error.getMessage());
-              }
-            })
+        .whenComplete((response, error) -> {
+          if (error != null && !isNotFound(error)) {
+            EventLoop.LOG.log(
+                Level.WARNING, describe() + " was not deregistered: " + error.getMessage());
+          }
+        })
         .thenCompose(response -> awaitSlotLoss());
   }
 

@@ -9,7 +9,9 @@ import java.nio.file.Path;
 final class TextFile {
   private TextFile() {}
 
-  /** Returns the content of a UTF-8 file without its byte order mark, or throws INVALID_ARGUMENT. */
+  /**
+   * Returns the content of a UTF-8 file without its byte order mark, or throws INVALID_ARGUMENT.
+   */
   static String read(String kind, Path file) {
     String name = "the " + kind + " file " + file;
     try {

@@ -59,14 +59,13 @@ final class UnaryCall<Q, R> {
   private void attempt() {
     connections
         .connection(deadline.timeRemaining(TimeUnit.MILLISECONDS))
-        .whenComplete(
-            (connection, error) -> {
-              if (error == null) {
-                send(connection);
-              } else {
-                result.completeExceptionally(error);
-              }
-            });
+        .whenComplete((connection, error) -> {
+          if (error == null) {
+            send(connection);
+          } else {
+            result.completeExceptionally(error);
+          }
+        });
   }
 
   private void send(NodeConnection connection) {

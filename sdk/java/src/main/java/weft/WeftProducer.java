@@ -108,7 +108,8 @@ public final class WeftProducer implements AutoCloseable {
     if (deadline != null) {
       long remainingMs = deadline.timeRemaining(TimeUnit.MILLISECONDS);
       pending.timer =
-          loop.failAfter(pending.future, remainingMs, "the event may be stored, but had no receipt");
+          loop.failAfter(
+              pending.future, remainingMs, "the event may be stored, but had no receipt");
     }
     inbox.add(pending);
     if (!isDrainScheduled.get() && isDrainScheduled.compareAndSet(false, true)) {

@@ -69,14 +69,12 @@ public class DevClusterTest {
     client.topics().create("prices", topic -> topic.setPartitions(1));
     client
         .consumer("prices", "pricing")
-        .start(
-            request -> {
-              if (!request.event().id().isEmpty()) {
-                client.reply(
-                    request.event(),
-                    WeftEvent.of("", Span.current().getSpanContext().getTraceId()));
-              }
-            });
+        .start(request -> {
+          if (!request.event().id().isEmpty()) {
+            client.reply(
+                request.event(), WeftEvent.of("", Span.current().getSpanContext().getTraceId()));
+          }
+        });
     // A handled event shows that the partition's leader knows the consumer.
     client.publish("prices", WeftEvent.of("", ""), AckLevel.HANDLED).join();
 

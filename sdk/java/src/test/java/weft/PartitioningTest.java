@@ -11,9 +11,8 @@ import weft.v1.Partitioner;
 public class PartitioningTest {
   private static List<Integer> partitions(String key) {
     return Stream.of(1, 2, 8, 64, 1024)
-        .map(
-            count ->
-                Partitioning.partition(Partitioner.PARTITIONER_WEFT, key.getBytes(UTF_8), count))
+        .map(count ->
+            Partitioning.partition(Partitioner.PARTITIONER_WEFT, key.getBytes(UTF_8), count))
         .toList();
   }
 

@@ -258,12 +258,11 @@ public class ProducerTest {
     node.close();
     AtomicInteger accepted = new AtomicInteger();
     Thread publisher =
-        new Thread(
-            () -> {
-              while (!producer.publish(WeftEvent.of("", new byte[1000])).isDone()) {
-                accepted.incrementAndGet();
-              }
-            });
+        new Thread(() -> {
+          while (!producer.publish(WeftEvent.of("", new byte[1000])).isDone()) {
+            accepted.incrementAndGet();
+          }
+        });
     publisher.start();
     while (accepted.get() < 10 || publisher.getState() != Thread.State.WAITING) {
       Thread.sleep(5);

@@ -129,11 +129,10 @@ public class RecoveryTest {
         node.client()
             .tokenFile(token)
             .closeTimeout(Duration.ZERO)
-            .onStateChange(
-                (state, cause) -> {
-                  states.add(state + (cause == null ? "" : " " + cause.code()));
-                  throw new IllegalStateException("the next change must still be reported");
-                })
+            .onStateChange((state, cause) -> {
+              states.add(state + (cause == null ? "" : " " + cause.code()));
+              throw new IllegalStateException("the next change must still be reported");
+            })
             .connect();
     CompletableFuture<GroupConsumer> opening =
         CompletableFuture.supplyAsync(

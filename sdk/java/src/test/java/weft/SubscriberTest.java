@@ -296,11 +296,10 @@ public class SubscriberTest {
       }
       client
           .consumer("orders", "billing")
-          .start(
-              delivery -> {
-                System.out.println();
-                System.in.read();
-              });
+          .start(delivery -> {
+            System.out.println();
+            System.in.read();
+          });
     }
   }
 
@@ -454,7 +453,10 @@ public class SubscriberTest {
     open(() -> consumer().startTyped(messages, (delivery, message) -> steps.add("called")));
     WeftEvent deletion = WeftEvent.builder().key("a").type(WeftEvent.TOMBSTONE_TYPE).build();
     SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
-    response.getDeliveriesBuilder().addDeliveriesBuilder().setEvent(deletion.proto().toByteString());
+    response
+        .getDeliveriesBuilder()
+        .addDeliveriesBuilder()
+        .setEvent(deletion.proto().toByteString());
     stream.send(response.build());
     assertTrue(stream.next().getNack().getPark());
     assertTrue(steps.isEmpty());

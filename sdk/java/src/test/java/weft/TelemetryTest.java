@@ -86,14 +86,13 @@ public class TelemetryTest {
         CompletableFuture<Void> second = new CompletableFuture<>();
         client
             .consumer("orders", "billing")
-            .start(
-                order -> {
-                  if (order.offset() == 0) {
-                    order.ack();
-                    throw new IllegalStateException("sold out");
-                  }
-                  second.complete(null);
-                });
+            .start(order -> {
+              if (order.offset() == 0) {
+                order.ack();
+                throw new IllegalStateException("sold out");
+              }
+              second.complete(null);
+            });
         second.join();
         Map<String, Long> expected =
             Map.of(

@@ -85,11 +85,10 @@ public class OrderService {
       WeftEvent event = WeftEvent.builder().key(order.customer()).value(ORDERS, order).build();
       return client
           .publishWithin("orders", event, PUBLISH_TIMEOUT)
-          .handle(
-              (receipt, error) ->
-                  error == null
-                      ? ResponseEntity.accepted().build()
-                      : new ResponseEntity<>(error.getMessage(), HttpStatus.SERVICE_UNAVAILABLE));
+          .handle((receipt, error) ->
+              error == null
+                  ? ResponseEntity.accepted().build()
+                  : new ResponseEntity<>(error.getMessage(), HttpStatus.SERVICE_UNAVAILABLE));
     }
   }
 }
