@@ -10,14 +10,14 @@ uv=$build/uv/bin/uv
 export PYTHONPYCACHEPREFIX=$build/pycache
 unset PYTHONDONTWRITEBYTECODE
 
-# Later generators make their own version the minimum version of grpcio and protobuf.
-generator=(grpcio-tools==1.62.3 mypy-protobuf==3.6.0 protobuf==4.25.9)
+# The generated code rejects a grpcio or protobuf older than its generator, so raise the minimums in pyproject.toml with these.
+generator=(grpcio-tools==1.86.1 mypy-protobuf==5.1.0 protobuf==7.37.1)
 
 prepare() {
     local inputs
     inputs="$sdk $(cat "$sdk/requirements-dev.txt")"
     [[ -x $python && -f $build/prepared && $(<"$build/prepared") == "$inputs" ]] && return
-    [[ -x $uv ]] || python3 -m pip install --quiet --no-compile --upgrade --target "$build/uv" uv==0.13.15
+    [[ -x $uv ]] || python3 -m pip install --quiet --no-compile --upgrade --target "$build/uv" uv==0.14.1
     "$uv" venv --quiet --clear --python python3 "$build/venv"
     "$uv" pip install --quiet --python "$python" --requirement "$sdk/requirements-dev.txt" --editable "$sdk"
     echo "$inputs" >"$build/prepared"

@@ -1,7 +1,5 @@
 """Measures publish and consume-with-ack throughput: throughput.py weft|nats ADDRESS EVENTS."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Runs the commands of the conformance suite, as JSON lines on stdin and stdout, through the SDK's public API."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

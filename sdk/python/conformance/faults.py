@@ -1,7 +1,5 @@
 """Deliberately breaks the SDK, to show that the conformance suite notices. Selected by WEFT_SDK_FAULT."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The JSON forms of the conformance protocol."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

@@ -1,7 +1,5 @@
 """Prints the public API of the installed `weft` package, in the format of checks/compat/check-api.sh."""
 
-from __future__ import annotations
-
 import ast
 import enum
 import importlib
@@ -9,11 +7,9 @@ import inspect
 import pkgutil
 import sys
 import textwrap
-import types
 from collections.abc import Callable, Iterator
-from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
-
-from typing_extensions import Self, Unpack, is_typeddict
+from types import ModuleType
+from typing import Any, Literal, Self, TypeVar, Union, Unpack, get_args, get_origin, get_type_hints, is_typeddict
 
 GENERATED_PACKAGES = ("weft.v1", "weft.demo")
 # Special methods that programs do not rely on, or that Python adds to a class depending on its version.
@@ -29,7 +25,7 @@ def is_sdk_class(value: object) -> bool:
     return isinstance(value, type) and is_handwritten(value.__module__)
 
 
-def import_modules() -> list[types.ModuleType]:
+def import_modules() -> list[ModuleType]:
     """Imports the SDK, including the imports under `if TYPE_CHECKING`, which annotations refer to."""
     package = importlib.import_module("weft")
     names = [module.name for module in pkgutil.walk_packages(package.__path__, "weft.")]
@@ -44,7 +40,7 @@ def import_modules() -> list[types.ModuleType]:
 
 def alternatives(hint: Any) -> list[Any]:
     """Splits a union or a `Literal`, so that adding an alternative only adds a line."""
-    if get_origin(hint) in (Union, types.UnionType):
+    if get_origin(hint) is Union:
         return [part for argument in get_args(hint) for part in alternatives(argument)]
     if get_origin(hint) is Literal:
         return [Literal[value] for value in get_args(hint)]
@@ -100,7 +96,7 @@ class Listing:
     def _type_name(self, hint: Any) -> str:
         """Names a type independently of the Python version, of aliases and of private module names."""
         origin = get_origin(hint)
-        if origin is Literal or origin in (Union, types.UnionType):
+        if origin is Literal or origin is Union:
             parts = alternatives(hint)
             return repr(get_args(hint)[0]) if len(parts) == 1 else " or ".join(sorted(map(self._type_name, parts)))
         if origin is not None:
@@ -191,6 +187,11 @@ class Listing:
 
     def _add_member(self, owner: str, cls: type, name: str, member: Any) -> None:
         subject = f"{owner}.{name}"
+        if name == "__subclasshook__":
+            # `Protocol` adds this class method. Only the interpreter calls it, so its parameters are not listed.
+            self._add(subject, "is a function")
+            self._add_returned(subject, get_type_hints(member.__func__).get("return", Any))
+            return
         if name.startswith("_") and not (name.endswith("__") and inspect.isfunction(member)):
             return
         if name in CONSTRUCTORS and (cls not in self._exported or self._takes_internal_type(member)):

@@ -5,7 +5,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -230,6 +230,6 @@ def test_locks_and_acks_with_outputs(blocking_client):
         order = consumer.receive(60)
         order.ack(publish=[weft.Output("blocking-locks", order.data, key="invoice")], wait=True)
         assert changes.receive(60).text == "espresso"
-    assert blocking_client.truncate_topic("blocking-inputs", datetime.now(timezone.utc) + timedelta(hours=1)) == {0: 1}
+    assert blocking_client.truncate_topic("blocking-inputs", datetime.now(UTC) + timedelta(hours=1)) == {0: 1}
     with pytest.raises(weft.WeftError, match=r"FAILED_PRECONDITION|UNKNOWN_SERVICE"):
         blocking_client.calls.submit("shop.Missing", "Add")

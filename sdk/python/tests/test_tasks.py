@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from weft._tasks import wait_for, wait_to_receive, within
+from weft._tasks import wait_to_receive, within
 
 
 @pytest.mark.parametrize(
     "limited",
-    [lambda it: wait_for(it, 60), lambda it: within(60, "the operation", it), lambda it: wait_to_receive(60, it)],
+    [lambda it: within(60, "the operation", it), lambda it: wait_to_receive(60, it)],
 )
 async def test_a_cancellation_is_not_lost_when_the_operation_ends_at_the_same_time(limited):
     operation = asyncio.get_running_loop().create_future()
@@ -31,6 +31,6 @@ async def test_a_timeout_waits_for_the_operation_to_clean_up():
             await asyncio.sleep(0)
             steps.append("cleaned up")
 
-    with pytest.raises(asyncio.TimeoutError):
-        await wait_for(operation(), 0.01)
+    with pytest.raises(TimeoutError):
+        await wait_to_receive(0.01, operation())
     assert steps == ["cleaned up"]

@@ -1,7 +1,5 @@
 """Creating and describing topics and consumer groups."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Literal
 

@@ -1,15 +1,10 @@
 """Validation of the arguments of public functions."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from numbers import Real
-from typing import TypeVar
 
 from ._errors import invalid
-
-T = TypeVar("T")
 
 UINT32_MAX = 2**32 - 1
 
@@ -64,7 +59,7 @@ def check_timeout(timeout: float | None) -> None:
         to_millis("timeout", timeout)
 
 
-def choose(name: str, value: str, choices: Mapping[str, T]) -> T:
+def choose[T](name: str, value: str, choices: Mapping[str, T]) -> T:
     if value not in choices:
         raise invalid(f"{name} must be one of {', '.join(map(repr, choices))}, not {value!r}")
     return choices[value]

@@ -3,8 +3,6 @@
 Events are encoded once, when they are submitted. Frames are assembled from those bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 from collections.abc import Callable, Iterator

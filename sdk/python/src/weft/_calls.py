@@ -1,7 +1,5 @@
 """Queued calls."""
 
-from __future__ import annotations
-
 import math
 import time
 import uuid

@@ -1,12 +1,10 @@
 """A `grpc.aio.Channel` that sends each call to the client's current node."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self
 from weakref import WeakSet
 
 import grpc
@@ -18,9 +16,6 @@ from ._errors import ErrorCode, WeftError, unreachable
 from ._node import Node
 from ._tasks import spawn
 from ._tls import TlsCredentials
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 CANCELLATION_GRACE_S = 0.05
 

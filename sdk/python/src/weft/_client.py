@@ -1,10 +1,8 @@
 """The asyncio client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import Self, Unpack
 from weakref import WeakSet, WeakValueDictionary
 
 import grpc
@@ -30,9 +28,6 @@ from ._registration import Registration, RegistrationOptions
 from ._tasks import log, spawn, within
 from ._unread_failures import UnreadFailures
 from .v1 import events_pb2, schedules_pb2
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 IDLE_PRODUCERS_MAX = 1024
 # The node reports the timeout of a request itself. The client waits this much longer for that response.

@@ -1,7 +1,5 @@
 """Connection settings, from arguments and environment variables."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

@@ -1,7 +1,5 @@
 """Keeps a connection to one live node of the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import random
@@ -15,8 +13,8 @@ from ._config import Config, parse_address
 from ._connection_state import StateReporter
 from ._errors import ACCESS_ERRORS, ErrorCode, ProxyRejectionError, RedirectError, Retry, WeftError, closed, unreachable
 from ._metrics import ClientMetrics
-from ._node import Node, Response, Stream
-from ._tasks import Signal, backoff, log, spawn, wait_for
+from ._node import Node, Stream
+from ._tasks import Signal, backoff, log, spawn
 from ._token import Metadata
 from ._transport.dial import Endpoint, resolve
 from ._zone import ZonePreference
@@ -105,7 +103,7 @@ class Connection:
         is_correctable = error.code is ErrorCode.UNAUTHENTICATED and self.config.has_renewable_credentials
         return error.retry is not Retry.NEVER or (has_opened and is_correctable)
 
-    async def call(
+    async def call[Response: Message](
         self,
         method: str,
         request: Message,
@@ -177,8 +175,8 @@ class Connection:
         errors = []
         for address in addresses:
             try:
-                endpoints = await wait_for(resolve(address), LOOKUP_TIMEOUT_S)
-            except (OSError, ValueError, asyncio.TimeoutError) as error:
+                endpoints = await asyncio.wait_for(resolve(address), LOOKUP_TIMEOUT_S)
+            except (OSError, ValueError) as error:
                 self.last_error = unreachable(f"cannot resolve {address}: {str(error) or 'timed out'}")
                 errors.append(self.last_error)
                 continue

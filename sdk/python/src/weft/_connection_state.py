@@ -1,7 +1,5 @@
 """The connection state that the application sees, and its callback."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,13 +1,11 @@
 """Consumers of a group, as an iterator or with a handler."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import math
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Literal, TypedDict
+from typing import Any, Literal, Self, TypedDict
 
 from . import _sigterm
 from ._arguments import check_options, check_seconds, check_timeout, choose, in_range, positive, to_list, to_millis
@@ -22,11 +20,7 @@ from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._subscription import ConsumerContext, Subscription
 from ._tasks import Signal, log, spawn
 from .v1 import events_pb2
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-    from ._client import Client
+lazy from ._client import Client
 
 IDLE_POLL_INTERVAL_S = 0.02
 LEAVE_TIMEOUT_S = 10.0

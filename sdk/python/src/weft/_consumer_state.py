@@ -1,7 +1,5 @@
 """The deliveries, acks and nacks of a consumer on one topic. Does no I/O."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import filterfalse

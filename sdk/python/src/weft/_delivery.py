@@ -1,12 +1,10 @@
 """An event that was delivered to a consumer, and its settlement."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import traceback
 from collections.abc import Awaitable, Generator, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ._arguments import to_bytes, to_millis
 from ._errors import ErrorCode, Retry, WeftError, invalid
@@ -14,9 +12,7 @@ from ._events import StoredEvent
 from ._outputs import Output, check_outputs
 from ._tasks import resolve
 from .v1 import events_pb2
-
-if TYPE_CHECKING:
-    from ._consumer_state import ConsumerState
+lazy from ._consumer_state import ConsumerState
 
 RESULT_BYTES_MAX = 4096
 REASON_CHARACTERS_MAX = 1024
@@ -184,7 +180,7 @@ class Confirmation:
         if self._waiter:
             resolve(self._waiter)
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         if not self._is_complete:
             self._waiter = self._waiter or asyncio.get_running_loop().create_future()
             yield from asyncio.shield(self._waiter).__await__()

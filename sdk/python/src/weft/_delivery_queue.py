@@ -1,7 +1,5 @@
 """The queue of deliveries that wait for the application."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,13 +1,11 @@
 """Handlers, and the tasks that run them."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from . import _tracing
 from ._arguments import in_range, to_millis
@@ -17,15 +15,10 @@ from ._errors import WeftError, invalid
 from ._outputs import Output
 from ._serializers import Serializer
 from ._tasks import log
-
-if TYPE_CHECKING:
-    from . import blocking
+lazy from . import blocking
 
 PREFETCH_MAX = 10_000
 
-T = TypeVar("T")
-Result = TypeVar("Result")
-AnyDelivery = TypeVar("AnyDelivery", bound="Delivery | blocking.Delivery")
 
 Handler = Callable[[Delivery], object]
 BatchHandler = Callable[[list[Delivery]], object]
@@ -38,7 +31,7 @@ def check_handler(handler: object) -> None:
         raise TypeError(f"the handler must be a function that does not yield, not {handler!r}")
 
 
-def typed_handler(
+def typed_handler[T, AnyDelivery: Delivery | blocking.Delivery, Result](
     serializer: Serializer[T],
     handler: Callable[[T, AnyDelivery], Result],
     *,

@@ -1,9 +1,7 @@
 """The error type, and its conversion from gRPC statuses and per-item errors."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from enum import Enum
+from enum import StrEnum
 from typing import Any, cast
 
 import grpc
@@ -11,12 +9,7 @@ import grpc
 from .v1 import errors_pb2
 
 
-class _NameEnum(str, Enum):
-    def __str__(self) -> str:
-        return self.name
-
-
-class ErrorCode(_NameEnum):
+class ErrorCode(StrEnum):
     """The reason for a failure. Members compare equal to their names. See docs/reference/errors.md."""
 
     INVALID_ARGUMENT = "INVALID_ARGUMENT"
@@ -55,7 +48,7 @@ class ErrorCode(_NameEnum):
     IDEMPOTENCY_KEY_REUSED = "IDEMPOTENCY_KEY_REUSED"
 
 
-class Retry(_NameEnum):
+class Retry(StrEnum):
     """Whether a failed operation may be retried."""
 
     NEVER = "NEVER"

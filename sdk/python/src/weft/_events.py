@@ -1,23 +1,16 @@
 """Events as the application writes and reads them."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
+from typing import Any, TypedDict, Unpack
 
 from . import _tracing
 from ._arguments import check_options, to_bytes, to_millis
 from ._errors import invalid
 from ._serializers import Serializer
 from .v1 import events_pb2
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-T = TypeVar("T")
 
 TOMBSTONE = "weft.tombstone"
 REPLACE_HEADER = "weft-replace"
@@ -130,7 +123,7 @@ class Event:
         return event
 
     @staticmethod
-    def encode(serializer: Serializer[T], value: T, **attributes: Unpack[EventOptions]) -> Event:
+    def encode[T](serializer: Serializer[T], value: T, **attributes: Unpack[EventOptions]) -> Event:
         """Returns an event with a serialized value and its content type. Raises INVALID_ARGUMENT if that fails.
 
         await client.publish("orders", weft.Event.encode(weft.JsonSerializer(), {"cups": 2}), key="customer-7")
@@ -142,7 +135,7 @@ class Event:
         attributes["content_type"] = attributes.get("content_type") or serializer.content_type
         return Event(to_bytes("the serializer's result", data), **attributes)
 
-    def decode(self, serializer: Serializer[T]) -> T:
+    def decode[T](self, serializer: Serializer[T]) -> T:
         """Deserializes the payload. Raises INVALID_ARGUMENT if that fails."""
         try:
             return serializer.deserialize(self.proto.data)

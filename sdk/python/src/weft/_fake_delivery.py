@@ -1,9 +1,7 @@
 """A delivery without a cluster, for unit tests of handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Literal, TypeVar, cast
+from typing import Literal, Unpack, cast
 
 from . import blocking
 from ._consumer_state import ConsumerState
@@ -11,11 +9,6 @@ from ._delivery import Delivery
 from ._events import EventOptions, Payload, StoredEvent, build
 from ._outputs import Output
 from .blocking._loop_thread import LoopThread
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-T = TypeVar("T")
 
 
 class FakeDelivery(Delivery):
@@ -77,5 +70,5 @@ class _CurrentThread:
     def post(self, action: Callable[[], object]) -> None:
         action()
 
-    def run(self, operation: Callable[[], Awaitable[T]]) -> T:
+    def run[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         return LoopThread.shared().run(operation)

@@ -1,9 +1,5 @@
 """A compacted topic as a key-value store."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from ._arguments import in_range, to_bytes
 from ._connection import Connection
 from ._errors import ErrorCode, WeftError, invalid
@@ -12,9 +8,7 @@ from ._lock import Lock
 from ._observer import Observer
 from ._opening import Opening
 from .v1 import events_pb2
-
-if TYPE_CHECKING:
-    from ._client import Client
+lazy from ._client import Client
 
 
 def _check_key(key: bytes | str) -> bytes:

@@ -1,7 +1,5 @@
 """Keeps the acks of jobs that blocked the event loop for so long that the group took their events back."""
 
-from __future__ import annotations
-
 from ._delivery import Delivery
 from ._outputs import Output
 from ._tasks import log

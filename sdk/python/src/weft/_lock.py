@@ -1,24 +1,18 @@
 """A lock on a key that expires unless it is renewed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Self
 
 from ._arguments import check_seconds, check_timeout
 from ._errors import ErrorCode, Retry, WeftError, invalid
 from ._events import TOMBSTONE, EventOptions
-from ._tasks import log, spawn, wait_for, within
+from ._tasks import log, spawn, within
 from .v1 import events_pb2
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-    from ._key_value import KeyValueStore
+lazy from ._key_value import KeyValueStore
 
 LOCK_ID_HEADER = "weft-lock-id"
 RETRY_DELAY_S = 0.1
@@ -134,9 +128,9 @@ class Lock:
 
     async def _renew(self) -> None:
         try:
-            while self.is_held and await wait_for(self._renew_once(), self._remaining()):
+            while self.is_held and await asyncio.wait_for(self._renew_once(), self._remaining()):
                 pass
-        except asyncio.TimeoutError:
+        except TimeoutError:
             pass
         finally:
             self._has_ended = True

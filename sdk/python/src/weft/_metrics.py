@@ -1,7 +1,5 @@
 """Client metrics, named as in OpenTelemetry's conventions for messaging."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,12 +1,10 @@
 """The connection to one node, and its calls."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import grpc
 from google.protobuf.message import DecodeError, Message
@@ -14,14 +12,12 @@ from google.protobuf.message import DecodeError, Message
 from ._config import Config
 from ._errors import ErrorCode, Retry, WeftError, unreachable
 from ._stream_monitor import TICK_S, StreamMonitor
-from ._tasks import spawn, wait_for
+from ._tasks import spawn
 from ._tls import TlsCredentials
 from ._token import Metadata
 from ._transport.call import MESSAGE_BYTES_MAX, Call
 from ._transport.dial import Endpoint, dial
 from ._transport.http2 import Http2Connection, is_tls_failure
-
-Response = TypeVar("Response", bound=Message)
 
 REDIAL_TIMEOUT_S = 5.0
 TLS_REREAD_INTERVAL_S = 1.0
@@ -60,12 +56,12 @@ class Node:
     async def connect(self, timeout: float) -> None:
         tls = self.credentials(age_max=0)
         try:
-            await wait_for(dial(self.endpoint, tls and tls.context, self._http2), timeout)
-        except (OSError, ValueError, asyncio.TimeoutError) as error:
+            await asyncio.wait_for(dial(self.endpoint, tls and tls.context, self._http2), timeout)
+        except (OSError, ValueError) as error:
             self._http2.socket_error = error
             raise unreachable(str(error) or f"no response within {timeout:g} s") from None
 
-    async def unary(
+    async def unary[Response: Message](
         self, method: str, request: Message, response: type[Response], timeout: float, metadata: Metadata = ()
     ) -> Response:
         timeout_ms = min(math.ceil(timeout * 1000), _TIMEOUT_MS_MAX)
@@ -78,7 +74,7 @@ class Node:
             stream.cancel()
             raise
 
-    def watch(
+    def watch[Response: Message](
         self, method: str, request: Message, response: type[Response], metadata: Metadata = ()
     ) -> Stream[Response]:
         """Starts a call with one request."""
@@ -87,7 +83,7 @@ class Node:
         stream.call.send(None)
         return stream
 
-    def duplex(
+    def duplex[Response: Message](
         self, method: str, response: type[Response], metadata: Metadata = (), *, compresses: bool = False
     ) -> Stream[Response]:
         """Starts a bidirectional call."""
@@ -165,7 +161,7 @@ class Node:
             self._http2.close(WeftError(ErrorCode.NOT_READY, error.message, Retry.SAME))
 
 
-class Stream(Generic[Response]):
+class Stream[Response: Message]:
     """A streaming call. Only reads report its failure."""
 
     def __init__(self, node: Node, call: Call, response: type[Response], token: Metadata) -> None:

@@ -1,11 +1,9 @@
 """Observers: subscribers without a group."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Mapping
-from typing import TYPE_CHECKING, Literal, TypedDict
+from typing import Literal, Self, TypedDict
 
 from ._arguments import check_options, check_timeout, choose, in_range
 from ._connection import Connection
@@ -16,9 +14,6 @@ from ._node import Stream
 from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._tasks import backoff, log, spawn, wait_to_receive
 from .v1 import events_pb2
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class ObserverOptions(TypedDict, total=False):

@@ -1,16 +1,12 @@
 """The result of calls that can be awaited or used in `async with`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import Any, Generic, TypeVar
-
-Resource = TypeVar("Resource", bound=AbstractAsyncContextManager[Any])
+from typing import Any
 
 
-class Opening(Generic[Resource]):
+class Opening[Resource: AbstractAsyncContextManager[Any]]:
     """A resource that is being opened. Await it, or use it in `async with` to close it afterwards."""
 
     def __init__(self, open_resource: Callable[[], Awaitable[Resource]]) -> None:

@@ -1,22 +1,16 @@
 """Events that are published by an ack, and the queue of such acks. Does no I/O."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Unpack
 
 from ._errors import ErrorCode, Retry, WeftError, from_proto, invalid
 from ._events import EventOptions, Payload, build
 from ._tasks import backoff
 from .v1 import events_pb2
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-    from ._delivery import Delivery
+lazy from ._delivery import Delivery
 
 ACK_OUTPUTS_MAX = 1000
 ACK_BYTES_MAX = 4 << 20

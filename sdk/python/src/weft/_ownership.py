@@ -1,7 +1,5 @@
 """Key ownership: changes of an instance's slots, and the fence against calls of an earlier owner."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -63,7 +61,7 @@ class EpochFence:
         try:
             slot = int(headers["weft-slot"])
             epoch = int(headers["weft-epoch"])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise invalid("weft-slot or weft-epoch is invalid; call the service through a Weft node") from None
         self.admit(slot, epoch)
         return slot, epoch

@@ -1,7 +1,5 @@
 """The functions that map keys to partitions. See docs/reference/client-protocol.md."""
 
-from __future__ import annotations
-
 import struct
 
 from xxhash import xxh3_64_intdigest

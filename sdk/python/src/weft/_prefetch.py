@@ -1,7 +1,5 @@
 """How many deliveries a consumer requests beyond those that the application has. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 # The work that a consumer fetches ahead of its handlers.

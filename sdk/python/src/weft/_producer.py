@@ -1,13 +1,11 @@
 """The idempotent, batching producer."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import time
 from collections.abc import Iterable, MutableMapping
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import Any, Self, TypedDict, Unpack
 
 from ._arguments import check_options, check_seconds, check_timeout, choose, in_range, positive, to_list, to_millis
 from ._batches import EventOwner, PendingEvent
@@ -21,9 +19,6 @@ from ._sigterm import DefaultTimeout
 from ._tasks import within
 from ._unread_failures import SendFuture, UnreadFailures
 from .v1 import events_pb2
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 CLOSE_TIMEOUT_S: float = DefaultTimeout(30.0)
 INTERRUPTED_CLOSE_TIMEOUT_S: float = DefaultTimeout(3.0)

@@ -1,7 +1,5 @@
 """The stream that one or more producers publish on."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """The sequence numbers, batches and retries of a producer session. Does no I/O."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

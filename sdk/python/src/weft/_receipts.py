@@ -1,7 +1,5 @@
 """Publish acknowledgements."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from .v1 import events_pb2

@@ -1,12 +1,10 @@
 """The registration of a service instance, with its lease and its slots."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import secrets
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, TypedDict
+from typing import Self, TypedDict
 
 from ._arguments import check_options, check_timeout, in_range, to_list, to_millis
 from ._connection import Connection
@@ -16,9 +14,6 @@ from ._ownership import SlotChange, difference
 from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._tasks import backoff, log, spawn, within
 from .v1 import ownership_pb2, services_pb2
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 RENEWALS_PER_LEASE = 3
 # Calls in flight get 10 s before their slots move.

@@ -1,18 +1,13 @@
 """Serializers, which convert between values and the data of events."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
-from typing import Any, Generic, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 from google.protobuf.message import Message
 
-T = TypeVar("T")
-M = TypeVar("M", bound=Message)
 
-
-class Serializer(Protocol[T]):
+class Serializer[T](Protocol):
     """The interface of a serializer, for `Event.encode`, `Event.decode` and `typed_handler`. Its methods may raise."""
 
     @property
@@ -26,7 +21,7 @@ class Serializer(Protocol[T]):
         """Returns the value of an event."""
 
 
-class JsonSerializer(Generic[T]):
+class JsonSerializer[T]:
     """Serializes values as JSON.
 
         orders = weft.JsonSerializer(Order.model_validate, Order.model_dump)
@@ -59,7 +54,7 @@ class JsonSerializer(Generic[T]):
         return self._parse(plain) if self._parse else plain
 
 
-class ProtobufSerializer(Generic[M]):
+class ProtobufSerializer[M: Message]:
     """Serializes the messages of a generated class: `weft.ProtobufSerializer(shop_pb2.Order)`."""
 
     content_type = "application/protobuf"

@@ -1,7 +1,5 @@
 """Delays the default action of SIGTERM until the consumers have finished their jobs."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import concurrent.futures

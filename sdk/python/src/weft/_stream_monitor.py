@@ -1,7 +1,5 @@
 """Heartbeats and keep-alive frames of long-lived streams. Behind a proxy, each can reach another node."""
 
-from __future__ import annotations
-
 import asyncio
 
 from ._errors import unreachable

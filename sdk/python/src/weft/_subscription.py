@@ -1,7 +1,5 @@
 """The streams of a consumer on one topic."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

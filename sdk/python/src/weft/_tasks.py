@@ -1,7 +1,5 @@
 """Background tasks, waiting and backoff."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import concurrent.futures
@@ -10,11 +8,9 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from ._errors import Retry, WeftError, timed_out
-
-T = TypeVar("T")
 
 NOTHING_RECEIVED = "nothing was received before the timeout"
 
@@ -24,9 +20,9 @@ log = logging.getLogger("weft")
 _running: set[asyncio.Task[Any]] = set()
 
 
-def spawn(coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def spawn[T](coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Starts a background task that does not inherit the caller's context variables."""
-    task = contextvars.Context().run(asyncio.Task, coroutine)
+    task = asyncio.Task(coroutine, context=contextvars.Context())
     _running.add(task)
     task.add_done_callback(_finished)
     return task
@@ -39,7 +35,7 @@ def _finished(task: asyncio.Task[Any]) -> None:
         log.error("a background task failed", exc_info=error)
 
 
-async def run_in_thread(function: Callable[[], T]) -> T:
+async def run_in_thread[T](function: Callable[[], T]) -> T:
     """Calls a function that may block.
 
     The loop's executor is not used: the application can saturate it, and it is shut down before `atexit` handlers run.
@@ -62,25 +58,7 @@ async def run_in_thread(function: Callable[[], T]) -> T:
     return await asyncio.wrap_future(outcome)
 
 
-async def wait_for(operation: Awaitable[T], timeout: float) -> T:
-    """Like `asyncio.wait_for`, which before Python 3.12 ignores a cancellation that coincides with the operation's end."""
-    if timeout <= 0:
-        return await asyncio.wait_for(operation, timeout)
-    future = asyncio.ensure_future(operation)
-    # Retrieving the exception keeps asyncio from logging it if the caller is cancelled.
-    future.add_done_callback(lambda done: done.cancelled() or done.exception())
-    try:
-        await asyncio.wait([future], timeout=timeout)
-    finally:
-        is_interrupted = future.cancel()
-        if is_interrupted:
-            await asyncio.wait([future])
-    if is_interrupted and future.cancelled():
-        raise asyncio.TimeoutError
-    return future.result()
-
-
-async def within(
+async def within[T](
     timeout: float | None,
     name: str,
     operation: Awaitable[T],
@@ -92,19 +70,19 @@ async def within(
     if timeout is None:
         return await operation
     try:
-        return await wait_for(operation, timeout - (time.monotonic() - started_at if started_at else 0))
-    except asyncio.TimeoutError:
+        return await asyncio.wait_for(operation, timeout - (time.monotonic() - started_at if started_at else 0))
+    except TimeoutError:
         raise timed_out(name, timeout, retry) from None
 
 
-async def wait_to_receive(timeout: float | None, operation: Awaitable[T]) -> T:
+async def wait_to_receive[T](timeout: float | None, operation: Awaitable[T]) -> T:
     """Like `within`, but raises the built-in TimeoutError, since an idle topic is not a failure.
 
     A cancellation discards the operation's result, so the operation must not consume an event.
     """
     try:
-        return await (operation if timeout is None else wait_for(operation, timeout))
-    except asyncio.TimeoutError:
+        return await (operation if timeout is None else asyncio.wait_for(operation, timeout))
+    except TimeoutError:
         raise TimeoutError(NOTHING_RECEIVED) from None
 
 

@@ -1,7 +1,5 @@
 """The TLS credentials of each connection, which follow changes of their files."""
 
-from __future__ import annotations
-
 import os
 import pkgutil
 import ssl

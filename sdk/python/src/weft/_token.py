@@ -1,7 +1,5 @@
 """The token of each call, which follows changes of the token file."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Context propagation. OpenTelemetry is used only if the application has imported it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

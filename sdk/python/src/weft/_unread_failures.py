@@ -1,7 +1,5 @@
 """The failed sends whose receipts the application has not read, which `flush` and `close` report."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Generator

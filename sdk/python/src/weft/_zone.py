@@ -1,7 +1,5 @@
 """Decides when a client leaves its node for one in its own zone."""
 
-from __future__ import annotations
-
 import random
 
 # Messages of the member stream, about 10 seconds, before a client first returns to its zone.

@@ -10,8 +10,6 @@ async def test_orders(cluster):
         ...
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re
@@ -22,13 +20,10 @@ import tempfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Self
 
 from ._config import ConnectOptions
 from ._fake_delivery import FakeDelivery as FakeDelivery  # noqa: PLC0414
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 __all__ = ["DevCluster"]
 

@@ -1,7 +1,5 @@
 """One gRPC call: its messages and its status."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 from collections import deque

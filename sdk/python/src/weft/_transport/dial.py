@@ -1,7 +1,5 @@
 """Name resolution, and TCP and TLS connections, also through an HTTP proxy."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ipaddress

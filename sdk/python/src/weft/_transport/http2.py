@@ -1,7 +1,5 @@
 """The client side of an HTTP/2 connection (RFC 9113), with the features that gRPC needs."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import os

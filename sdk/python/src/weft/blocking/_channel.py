@@ -1,13 +1,11 @@
 """A `grpc.Channel` that sends each call to the client's current node."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self
 
 import grpc
 
@@ -16,9 +14,6 @@ from .._connection import Connection
 from .._errors import WeftError
 from .._tasks import run_in_thread, spawn
 from ._loop_thread import LoopThread
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class FailoverChannel(grpc.Channel):

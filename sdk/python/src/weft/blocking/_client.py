@@ -1,11 +1,9 @@
 """The blocking client."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self, Unpack
 
 import grpc
 
@@ -28,9 +26,6 @@ from ._lock import Lock
 from ._loop_thread import LoopThread, ProcessLocal, blocking
 from ._producer import Producer, Sender
 from ._subscribers import Consumer, Observer
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 
 def connect(servers: str | Iterable[str] | None = None, **options: Unpack[ConnectOptions]) -> Client:

@@ -1,7 +1,5 @@
 """Closes the open clients when their process ends, so that buffered events are not lost."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import signal

@@ -1,15 +1,10 @@
 """A blocking view of a lock."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Self
 
 from .. import _lock
 from ._loop_thread import LoopThread
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class Lock:

@@ -1,7 +1,5 @@
 """The thread that runs the event loop of all blocking clients of a process."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import functools
@@ -11,13 +9,10 @@ import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from .._tasks import log
 from . import _exit
-
-T = TypeVar("T")
-P = ParamSpec("P")
 
 SIGNAL_CHECK_INTERVAL_S = 1.0
 
@@ -26,7 +21,7 @@ _threads: dict[int, LoopThread] = {}
 _inherited_values: list[object] = []
 
 
-def _wait(future: concurrent.futures.Future[T], timeout: float | None) -> None:
+def _wait[T](future: concurrent.futures.Future[T], timeout: float | None) -> None:
     """Wakes regularly: if another thread receives a signal, Python runs its handler only when the main thread wakes."""
     # A signal handler may close the client, so the loop must never need a lock that the interrupted thread holds.
     pending = threading.Lock()
@@ -83,7 +78,7 @@ class LoopThread:
                 self.loop.call_soon_threadsafe(self._run_posted)
                 raise
 
-    def run(self, operation: Callable[[], Awaitable[T]], timeout: float | None = None) -> T:
+    def run[T](self, operation: Callable[[], Awaitable[T]], timeout: float | None = None) -> T:
         """Awaits an operation on the loop, after everything posted so far. An interruption cancels it."""
         self.check_may_block()
 
@@ -101,7 +96,7 @@ class LoopThread:
             if not self.is_inherited():
                 future.cancel()
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Calls a function on the loop, and returns its result."""
 
         async def perform() -> T:
@@ -118,7 +113,7 @@ class LoopThread:
         if self.is_inherited():
             raise RuntimeError("this object belongs to the parent process: create it after the fork")
 
-    def _select(self, select: Callable[[float | None], T], timeout: float | None) -> T:
+    def _select[T](self, select: Callable[[float | None], T], timeout: float | None) -> T:
         # Greenlets share the thread's running loop. Django, for one, rejects database calls while it sees that.
         asyncio._set_running_loop(None)
         events = select(timeout)
@@ -143,7 +138,7 @@ class LoopThread:
                 log.exception("a background operation failed")
 
 
-class ProcessLocal(Generic[T]):
+class ProcessLocal[T]:
     """An object of the event loop that a forked child replaces on first use.
 
     `replace` runs on the child's loop, and receives the inherited object.
@@ -172,7 +167,7 @@ class ProcessLocal(Generic[T]):
             self._thread = thread
 
 
-def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+def blocking[**P, T](method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
     """Turns a coroutine method into a method of a wrapper that has the attributes `_inner` and `_thread`."""
 
     @functools.wraps(method)

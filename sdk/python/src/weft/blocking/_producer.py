@@ -1,7 +1,5 @@
 """The blocking producer."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import copy
 import threading
@@ -9,7 +7,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Self, Unpack
 
 from .. import _producer
 from .._arguments import check_timeout
@@ -20,9 +18,6 @@ from .._receipts import Receipt
 from .._tasks import log
 from .._unread_failures import FailureTally
 from ._loop_thread import LoopThread, blocking
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 # A concurrent.futures.Future, with its lock and condition, is much larger than an asyncio future.
 FUTURE_OVERHEAD_BYTES = 1536

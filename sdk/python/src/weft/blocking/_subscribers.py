@@ -1,7 +1,5 @@
 """Blocking consumers and observers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect
@@ -11,7 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self
 
 from .. import _consumer, _delivery, _observer, _sigterm
 from .._arguments import check_timeout, to_millis
@@ -22,9 +20,6 @@ from .._outputs import Output, check_outputs
 from .._producer import CLOSE_TIMEOUT_S, close_timeout
 from .._tasks import within
 from ._loop_thread import LoopThread
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 STALE_POLL_INTERVAL_S = 0.02
 

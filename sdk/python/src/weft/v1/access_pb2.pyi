@@ -3,28 +3,28 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Permission:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _PermissionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Permission.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _PermissionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Permission.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     PERMISSION_UNSPECIFIED: _Permission.ValueType  # 0
     PERMISSION_PUBLISH: _Permission.ValueType  # 1
     """Publish to topics, directly or through schedules."""
@@ -71,14 +71,14 @@ PERMISSION_READ: Permission.ValueType  # 8
 """Read a topic's events and keys without a group, which changes nothing. PERMISSION_SUBSCRIBE includes it. Requires
 feature level 7.
 """
-global___Permission = Permission
+Global___Permission: _TypeAlias = Permission  # noqa: Y015
 
 class _ScramMechanism:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ScramMechanismEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ScramMechanism.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ScramMechanismEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ScramMechanism.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     SCRAM_MECHANISM_UNSPECIFIED: _ScramMechanism.ValueType  # 0
     SCRAM_MECHANISM_SHA_256: _ScramMechanism.ValueType  # 1
     SCRAM_MECHANISM_SHA_512: _ScramMechanism.ValueType  # 2
@@ -89,51 +89,51 @@ class ScramMechanism(_ScramMechanism, metaclass=_ScramMechanismEnumTypeWrapper):
 SCRAM_MECHANISM_UNSPECIFIED: ScramMechanism.ValueType  # 0
 SCRAM_MECHANISM_SHA_256: ScramMechanism.ValueType  # 1
 SCRAM_MECHANISM_SHA_512: ScramMechanism.ValueType  # 2
-global___ScramMechanism = ScramMechanism
+Global___ScramMechanism: _TypeAlias = ScramMechanism  # noqa: Y015
 
-@typing.final
-class Role(google.protobuf.message.Message):
+@_typing.final
+class Role(_message.Message):
     """A set of permissions on topics and services. In patterns, `*` matches any text."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ALLOWS_FIELD_NUMBER: builtins.int
-    NAMESPACES_FIELD_NUMBER: builtins.int
-    TOPICS_FIELD_NUMBER: builtins.int
-    SERVICES_FIELD_NUMBER: builtins.int
-    METHODS_FIELD_NUMBER: builtins.int
-    TRIAL_FIELD_NUMBER: builtins.int
-    GROUPS_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    trial: builtins.bool
+    NAME_FIELD_NUMBER: _builtins.int
+    ALLOWS_FIELD_NUMBER: _builtins.int
+    NAMESPACES_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    METHODS_FIELD_NUMBER: _builtins.int
+    TRIAL_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    trial: _builtins.bool
     """A trial role grants nothing. Nodes record the permitted requests of its holders that their trial roles alone would
     not allow, and `Traffic.ListTrialDenials` returns them.
     """
-    @property
-    def allows(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Permission.ValueType]: ...
-    @property
-    def namespaces(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def allows(self) -> _containers.RepeatedScalarFieldContainer[Global___Permission.ValueType]: ...
+    @_builtins.property
+    def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Namespace patterns. If empty, the role applies to "default"."""
 
-    @property
-    def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Topic patterns. A role that names neither topics nor services applies to all of them; otherwise it applies only to
         those it names.
         """
 
-    @property
-    def services(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Service patterns, matched against the registered service name."""
 
-    @property
-    def methods(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Limits the `call` permission to these methods; empty permits all. For gRPC and Thrift, a method name such as "Get" or
         "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart".
         """
 
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Patterns of the consumer groups that the `subscribe` permission covers on the role's topics, whoever has created them.
         Without such a pattern, a group belongs to its creator. Requires feature level 7.
         """
@@ -141,646 +141,780 @@ class Role(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        allows: collections.abc.Iterable[global___Permission.ValueType] | None = ...,
-        namespaces: collections.abc.Iterable[builtins.str] | None = ...,
-        topics: collections.abc.Iterable[builtins.str] | None = ...,
-        services: collections.abc.Iterable[builtins.str] | None = ...,
-        methods: collections.abc.Iterable[builtins.str] | None = ...,
-        trial: builtins.bool = ...,
-        groups: collections.abc.Iterable[builtins.str] | None = ...,
+        name: _builtins.str = ...,
+        allows: _abc.Iterable[Global___Permission.ValueType] | None = ...,
+        namespaces: _abc.Iterable[_builtins.str] | None = ...,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
+        methods: _abc.Iterable[_builtins.str] | None = ...,
+        trial: _builtins.bool = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["allows", b"allows", "groups", b"groups", "methods", b"methods", "name", b"name", "namespaces", b"namespaces", "services", b"services", "topics", b"topics", "trial", b"trial"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows", b"allows", "groups", b"groups", "methods", b"methods", "name", b"name", "namespaces", b"namespaces", "services", b"services", "topics", b"topics", "trial", b"trial"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Role = Role
+Global___Role: _TypeAlias = Role  # noqa: Y015
 
-@typing.final
-class SetAccessModeRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SetAccessModeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ENFORCED_FIELD_NUMBER: builtins.int
-    enforced: builtins.bool
+    ENFORCED_FIELD_NUMBER: _builtins.int
+    enforced: _builtins.bool
     """Whether access control is on. Required."""
     def __init__(
         self,
         *,
-        enforced: builtins.bool | None = ...,
+        enforced: _builtins.bool | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_enforced", b"_enforced", "enforced", b"enforced"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_enforced", b"_enforced", "enforced", b"enforced"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_enforced", b"_enforced"]) -> typing.Literal["enforced"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_enforced", b"_enforced", "enforced", b"enforced"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_enforced", b"_enforced", "enforced", b"enforced"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__enforced: _TypeAlias = _typing.Literal["enforced"]  # noqa: Y015
+    _WhichOneofArgType__enforced: _TypeAlias = _typing.Literal["_enforced", b"_enforced"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__enforced) -> _WhichOneofReturnType__enforced | None: ...
 
-global___SetAccessModeRequest = SetAccessModeRequest
+Global___SetAccessModeRequest: _TypeAlias = SetAccessModeRequest  # noqa: Y015
 
-@typing.final
-class SetAccessModeResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SetAccessModeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetAccessModeResponse = SetAccessModeResponse
+Global___SetAccessModeResponse: _TypeAlias = SetAccessModeResponse  # noqa: Y015
 
-@typing.final
-class ListRolesRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListRolesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    page_size: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRolesRequest = ListRolesRequest
+Global___ListRolesRequest: _TypeAlias = ListRolesRequest  # noqa: Y015
 
-@typing.final
-class ListRolesResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListRolesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROLES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    ROLES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Role]: ...
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedCompositeFieldContainer[Global___Role]: ...
     def __init__(
         self,
         *,
-        roles: collections.abc.Iterable[global___Role] | None = ...,
-        next_page_token: builtins.str = ...,
+        roles: _abc.Iterable[Global___Role] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "roles", b"roles"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "roles", b"roles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListRolesResponse = ListRolesResponse
+Global___ListRolesResponse: _TypeAlias = ListRolesResponse  # noqa: Y015
 
-@typing.final
-class DeleteRoleRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteRoleRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRoleRequest = DeleteRoleRequest
+Global___DeleteRoleRequest: _TypeAlias = DeleteRoleRequest  # noqa: Y015
 
-@typing.final
-class DeleteRoleResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteRoleResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRoleResponse = DeleteRoleResponse
+Global___DeleteRoleResponse: _TypeAlias = DeleteRoleResponse  # noqa: Y015
 
-@typing.final
-class Grant(google.protobuf.message.Message):
+@_typing.final
+class Grant(_message.Message):
     """The assignment of a role."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROLE_FIELD_NUMBER: builtins.int
-    TO_FIELD_NUMBER: builtins.int
-    role: builtins.str
-    to: builtins.str
+    ROLE_FIELD_NUMBER: _builtins.int
+    TO_FIELD_NUMBER: _builtins.int
+    role: _builtins.str
+    to: _builtins.str
     """A principal (`alice`), a group of principals (`group:ops`), or `anonymous`, which means every client, including
     unauthenticated ones.
     """
     def __init__(
         self,
         *,
-        role: builtins.str = ...,
-        to: builtins.str = ...,
+        role: _builtins.str = ...,
+        to: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["role", b"role", "to", b"to"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["role", b"role", "to", b"to"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Grant = Grant
+Global___Grant: _TypeAlias = Grant  # noqa: Y015
 
-@typing.final
-class RevokeRoleResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RevokeRoleResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeRoleResponse = RevokeRoleResponse
+Global___RevokeRoleResponse: _TypeAlias = RevokeRoleResponse  # noqa: Y015
 
-@typing.final
-class ListGrantsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListGrantsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    page_size: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListGrantsRequest = ListGrantsRequest
+Global___ListGrantsRequest: _TypeAlias = ListGrantsRequest  # noqa: Y015
 
-@typing.final
-class ListGrantsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListGrantsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GRANTS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    GRANTS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def grants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]: ...
+    @_builtins.property
+    def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]: ...
     def __init__(
         self,
         *,
-        grants: collections.abc.Iterable[global___Grant] | None = ...,
-        next_page_token: builtins.str = ...,
+        grants: _abc.Iterable[Global___Grant] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["grants", b"grants", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListGrantsResponse = ListGrantsResponse
+Global___ListGrantsResponse: _TypeAlias = ListGrantsResponse  # noqa: Y015
 
-@typing.final
-class CreateTokenRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CreateTokenRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PRINCIPAL_FIELD_NUMBER: builtins.int
-    GROUPS_FIELD_NUMBER: builtins.int
-    TTL_MS_FIELD_NUMBER: builtins.int
-    principal: builtins.str
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    principal: _builtins.str
     """The identity that the token authenticates."""
-    ttl_ms: builtins.int
+    ttl_ms: _builtins.int
     """Lifetime in milliseconds. 0 means no expiry."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Groups of principals whose grants also apply to the token, without the `group:` prefix."""
 
     def __init__(
         self,
         *,
-        principal: builtins.str = ...,
-        groups: collections.abc.Iterable[builtins.str] | None = ...,
-        ttl_ms: builtins.int = ...,
+        principal: _builtins.str = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
+        ttl_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["groups", b"groups", "principal", b"principal", "ttl_ms", b"ttl_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "principal", b"principal", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateTokenRequest = CreateTokenRequest
+Global___CreateTokenRequest: _TypeAlias = CreateTokenRequest  # noqa: Y015
 
-@typing.final
-class CreateTokenResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CreateTokenResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOKEN_FIELD_NUMBER: builtins.int
-    TEXT_FIELD_NUMBER: builtins.int
-    text: builtins.str
+    TOKEN_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    text: _builtins.str
     """The secret, which clients send as `authorization: Bearer weft_...`."""
-    @property
-    def token(self) -> global___Token: ...
+    @_builtins.property
+    def token(self) -> Global___Token: ...
     def __init__(
         self,
         *,
-        token: global___Token | None = ...,
-        text: builtins.str = ...,
+        token: Global___Token | None = ...,
+        text: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["token", b"token"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["text", b"text", "token", b"token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["text", b"text", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateTokenResponse = CreateTokenResponse
+Global___CreateTokenResponse: _TypeAlias = CreateTokenResponse  # noqa: Y015
 
-@typing.final
-class Token(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Token(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    PRINCIPAL_FIELD_NUMBER: builtins.int
-    GROUPS_FIELD_NUMBER: builtins.int
-    CREATED_MS_FIELD_NUMBER: builtins.int
-    EXPIRES_MS_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The ID used to revoke the token. The secret starts with `weft_` followed by this ID."""
-    principal: builtins.str
-    created_ms: builtins.int
+    principal: _builtins.str
+    created_ms: _builtins.int
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
-    expires_ms: builtins.int
+    expires_ms: _builtins.int
     """Expiry time as Unix time in milliseconds. 0 means no expiry."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]: ...
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        principal: builtins.str = ...,
-        groups: collections.abc.Iterable[builtins.str] | None = ...,
-        created_ms: builtins.int = ...,
-        expires_ms: builtins.int = ...,
+        id: _builtins.str = ...,
+        principal: _builtins.str = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
+        created_ms: _builtins.int = ...,
+        expires_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["created_ms", b"created_ms", "expires_ms", b"expires_ms", "groups", b"groups", "id", b"id", "principal", b"principal"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "expires_ms", b"expires_ms", "groups", b"groups", "id", b"id", "principal", b"principal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Token = Token
+Global___Token: _TypeAlias = Token  # noqa: Y015
 
-@typing.final
-class ListTokensRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListTokensRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    page_size: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListTokensRequest = ListTokensRequest
+Global___ListTokensRequest: _TypeAlias = ListTokensRequest  # noqa: Y015
 
-@typing.final
-class ListTokensResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListTokensResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOKENS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    TOKENS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def tokens(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Token]: ...
+    @_builtins.property
+    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___Token]: ...
     def __init__(
         self,
         *,
-        tokens: collections.abc.Iterable[global___Token] | None = ...,
-        next_page_token: builtins.str = ...,
+        tokens: _abc.Iterable[Global___Token] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "tokens", b"tokens"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "tokens", b"tokens"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListTokensResponse = ListTokensResponse
+Global___ListTokensResponse: _TypeAlias = ListTokensResponse  # noqa: Y015
 
-@typing.final
-class RevokeTokenRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RevokeTokenRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    LAST_FIELD_NUMBER: builtins.int
-    id: builtins.str
-    last: builtins.bool
+    ID_FIELD_NUMBER: _builtins.int
+    LAST_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    last: _builtins.bool
     """Revokes the token even if no administrator token remains. Use this if the remaining administrators authenticate
     with certificates.
     """
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        last: builtins.bool = ...,
+        id: _builtins.str = ...,
+        last: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "last", b"last"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "last", b"last"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeTokenRequest = RevokeTokenRequest
+Global___RevokeTokenRequest: _TypeAlias = RevokeTokenRequest  # noqa: Y015
 
-@typing.final
-class RevokeTokenResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RevokeTokenResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeTokenResponse = RevokeTokenResponse
+Global___RevokeTokenResponse: _TypeAlias = RevokeTokenResponse  # noqa: Y015
 
-@typing.final
-class User(google.protobuf.message.Message):
+@_typing.final
+class User(_message.Message):
     """A principal that authenticates with a password."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    KAFKA_NAMESPACE_FIELD_NUMBER: builtins.int
-    MECHANISMS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    KAFKA_NAMESPACE_FIELD_NUMBER: _builtins.int
+    MECHANISMS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The SASL user name, to which roles are granted."""
-    kafka_namespace: builtins.str
+    kafka_namespace: _builtins.str
     """The namespace of the user's Kafka connections. If empty, `kafka.namespace`."""
-    @property
-    def mechanisms(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___ScramMechanism.ValueType]:
+    @_builtins.property
+    def mechanisms(self) -> _containers.RepeatedScalarFieldContainer[Global___ScramMechanism.ValueType]:
         """The mechanisms for which the user has a password."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        kafka_namespace: builtins.str = ...,
-        mechanisms: collections.abc.Iterable[global___ScramMechanism.ValueType] | None = ...,
+        name: _builtins.str = ...,
+        kafka_namespace: _builtins.str = ...,
+        mechanisms: _abc.Iterable[Global___ScramMechanism.ValueType] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["kafka_namespace", b"kafka_namespace", "mechanisms", b"mechanisms", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kafka_namespace", b"kafka_namespace", "mechanisms", b"mechanisms", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___User = User
+Global___User: _TypeAlias = User  # noqa: Y015
 
-@typing.final
-class SetUserRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SetUserRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    PASSWORD_FIELD_NUMBER: builtins.int
-    KAFKA_NAMESPACE_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    password: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PASSWORD_FIELD_NUMBER: _builtins.int
+    KAFKA_NAMESPACE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    password: _builtins.str
     """The password for both mechanisms, of at most 1,024 bytes. If empty, an existing user keeps its passwords."""
-    kafka_namespace: builtins.str
+    kafka_namespace: _builtins.str
     """See `User.kafka_namespace`. If absent, it is unchanged."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        password: builtins.str = ...,
-        kafka_namespace: builtins.str | None = ...,
+        name: _builtins.str = ...,
+        password: _builtins.str = ...,
+        kafka_namespace: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_kafka_namespace", b"_kafka_namespace", "kafka_namespace", b"kafka_namespace"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_kafka_namespace", b"_kafka_namespace", "kafka_namespace", b"kafka_namespace", "name", b"name", "password", b"password"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_kafka_namespace", b"_kafka_namespace"]) -> typing.Literal["kafka_namespace"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_kafka_namespace", b"_kafka_namespace", "kafka_namespace", b"kafka_namespace"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_kafka_namespace", b"_kafka_namespace", "kafka_namespace", b"kafka_namespace", "name", b"name", "password", b"password"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__kafka_namespace: _TypeAlias = _typing.Literal["kafka_namespace"]  # noqa: Y015
+    _WhichOneofArgType__kafka_namespace: _TypeAlias = _typing.Literal["_kafka_namespace", b"_kafka_namespace"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__kafka_namespace) -> _WhichOneofReturnType__kafka_namespace | None: ...
 
-global___SetUserRequest = SetUserRequest
+Global___SetUserRequest: _TypeAlias = SetUserRequest  # noqa: Y015
 
-@typing.final
-class ListUsersRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListUsersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    page_size: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListUsersRequest = ListUsersRequest
+Global___ListUsersRequest: _TypeAlias = ListUsersRequest  # noqa: Y015
 
-@typing.final
-class ListUsersResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListUsersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USERS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    USERS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___User]: ...
+    @_builtins.property
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___User]: ...
     def __init__(
         self,
         *,
-        users: collections.abc.Iterable[global___User] | None = ...,
-        next_page_token: builtins.str = ...,
+        users: _abc.Iterable[Global___User] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "users", b"users"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "users", b"users"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListUsersResponse = ListUsersResponse
+Global___ListUsersResponse: _TypeAlias = ListUsersResponse  # noqa: Y015
 
-@typing.final
-class DeleteUserRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteUserRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteUserRequest = DeleteUserRequest
+Global___DeleteUserRequest: _TypeAlias = DeleteUserRequest  # noqa: Y015
 
-@typing.final
-class DeleteUserResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteUserResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteUserResponse = DeleteUserResponse
+Global___DeleteUserResponse: _TypeAlias = DeleteUserResponse  # noqa: Y015
 
-@typing.final
-class ScramCredential(google.protobuf.message.Message):
+@_typing.final
+class ScramCredential(_message.Message):
     """Verifies a password. A client cannot authenticate with it, but its holder can test guesses of the password."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MECHANISM_FIELD_NUMBER: builtins.int
-    ITERATIONS_FIELD_NUMBER: builtins.int
-    SALT_FIELD_NUMBER: builtins.int
-    STORED_KEY_FIELD_NUMBER: builtins.int
-    SERVER_KEY_FIELD_NUMBER: builtins.int
-    mechanism: global___ScramMechanism.ValueType
-    iterations: builtins.int
+    MECHANISM_FIELD_NUMBER: _builtins.int
+    ITERATIONS_FIELD_NUMBER: _builtins.int
+    SALT_FIELD_NUMBER: _builtins.int
+    STORED_KEY_FIELD_NUMBER: _builtins.int
+    SERVER_KEY_FIELD_NUMBER: _builtins.int
+    mechanism: Global___ScramMechanism.ValueType
+    iterations: _builtins.int
     """4,096 to 16,384."""
-    salt: builtins.bytes
-    stored_key: builtins.bytes
-    server_key: builtins.bytes
+    salt: _builtins.bytes
+    stored_key: _builtins.bytes
+    server_key: _builtins.bytes
     def __init__(
         self,
         *,
-        mechanism: global___ScramMechanism.ValueType = ...,
-        iterations: builtins.int = ...,
-        salt: builtins.bytes = ...,
-        stored_key: builtins.bytes = ...,
-        server_key: builtins.bytes = ...,
+        mechanism: Global___ScramMechanism.ValueType = ...,
+        iterations: _builtins.int = ...,
+        salt: _builtins.bytes = ...,
+        stored_key: _builtins.bytes = ...,
+        server_key: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["iterations", b"iterations", "mechanism", b"mechanism", "salt", b"salt", "server_key", b"server_key", "stored_key", b"stored_key"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["iterations", b"iterations", "mechanism", b"mechanism", "salt", b"salt", "server_key", b"server_key", "stored_key", b"stored_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ScramCredential = ScramCredential
+Global___ScramCredential: _TypeAlias = ScramCredential  # noqa: Y015
 
-@typing.final
-class SavedUser(google.protobuf.message.Message):
+@_typing.final
+class SavedUser(_message.Message):
     """A user as it is stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    KAFKA_NAMESPACE_FIELD_NUMBER: builtins.int
-    CREDENTIALS_FIELD_NUMBER: builtins.int
-    HAS_SEPARATE_PASSWORDS_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    KAFKA_NAMESPACE_FIELD_NUMBER: _builtins.int
+    CREDENTIALS_FIELD_NUMBER: _builtins.int
+    HAS_SEPARATE_PASSWORDS_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """A random number that distinguishes the user from a deleted one with the same name."""
-    name: builtins.str
-    kafka_namespace: builtins.str
+    name: _builtins.str
+    kafka_namespace: _builtins.str
     """See `User.kafka_namespace`."""
-    has_separate_passwords: builtins.bool
+    has_separate_passwords: _builtins.bool
     """The credentials were set one at a time, as Kafka's tools do. Otherwise they are one password, so changing or removing
     one of them removes the other.
     """
-    @property
-    def credentials(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ScramCredential]:
+    @_builtins.property
+    def credentials(self) -> _containers.RepeatedCompositeFieldContainer[Global___ScramCredential]:
         """At least one, in the order of their mechanisms."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        name: builtins.str = ...,
-        kafka_namespace: builtins.str = ...,
-        credentials: collections.abc.Iterable[global___ScramCredential] | None = ...,
-        has_separate_passwords: builtins.bool = ...,
+        id: _builtins.int = ...,
+        name: _builtins.str = ...,
+        kafka_namespace: _builtins.str = ...,
+        credentials: _abc.Iterable[Global___ScramCredential] | None = ...,
+        has_separate_passwords: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["credentials", b"credentials", "has_separate_passwords", b"has_separate_passwords", "id", b"id", "kafka_namespace", b"kafka_namespace", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "has_separate_passwords", b"has_separate_passwords", "id", b"id", "kafka_namespace", b"kafka_namespace", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SavedUser = SavedUser
+Global___SavedUser: _TypeAlias = SavedUser  # noqa: Y015
 
-@typing.final
-class ExportUsersRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ExportUsersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ExportUsersRequest = ExportUsersRequest
+Global___ExportUsersRequest: _TypeAlias = ExportUsersRequest  # noqa: Y015
 
-@typing.final
-class SavedUsers(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SavedUsers(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USERS_FIELD_NUMBER: builtins.int
-    DELETED_FIELD_NUMBER: builtins.int
-    REPLACES_FIELD_NUMBER: builtins.int
-    replaces: builtins.bool
+    USERS_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    REPLACES_FIELD_NUMBER: _builtins.int
+    replaces: _builtins.bool
     """In a restore, also replaces the users that have the same name and ID."""
-    @property
-    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SavedUser]: ...
-    @property
-    def deleted(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___SavedUser]: ...
+    @_builtins.property
+    def deleted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The IDs of the last 10,000 deleted users, oldest first."""
 
     def __init__(
         self,
         *,
-        users: collections.abc.Iterable[global___SavedUser] | None = ...,
-        deleted: collections.abc.Iterable[builtins.int] | None = ...,
-        replaces: builtins.bool = ...,
+        users: _abc.Iterable[Global___SavedUser] | None = ...,
+        deleted: _abc.Iterable[_builtins.int] | None = ...,
+        replaces: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "replaces", b"replaces", "users", b"users"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "replaces", b"replaces", "users", b"users"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SavedUsers = SavedUsers
+Global___SavedUsers: _TypeAlias = SavedUsers  # noqa: Y015
 
-@typing.final
-class RestoreUsersResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreUsersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreUsersResponse = RestoreUsersResponse
+Global___RestoreUsersResponse: _TypeAlias = RestoreUsersResponse  # noqa: Y015
 
-@typing.final
-class Quota(google.protobuf.message.Message):
+@_typing.final
+class Quota(_message.Message):
     """Resource and rate limits of a namespace; 0 means no limit. Rate and connection limits are cluster-wide: each node
     enforces an equal share on its own clients.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    TOPICS_MAX_FIELD_NUMBER: builtins.int
-    PUBLISH_BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
-    CALLS_PER_SECOND_FIELD_NUMBER: builtins.int
-    CONNECTIONS_MAX_FIELD_NUMBER: builtins.int
-    STORED_BYTES_MAX_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    topics_max: builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    TOPICS_MAX_FIELD_NUMBER: _builtins.int
+    PUBLISH_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    CALLS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    CONNECTIONS_MAX_FIELD_NUMBER: _builtins.int
+    STORED_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    topics_max: _builtins.int
     """Maximum number of topics."""
-    publish_bytes_per_second: builtins.int
+    publish_bytes_per_second: _builtins.int
     """Publish rate limit. Publishes over the limit are delayed, and rejected with OVERLOADED if the delay would be too
     long.
     """
-    calls_per_second: builtins.int
+    calls_per_second: _builtins.int
     """Rate limit for service calls. Calls over the limit are rejected with OVERLOADED."""
-    connections_max: builtins.int
+    connections_max: _builtins.int
     """Maximum number of connections whose first publish, subscription or call is in this namespace. Over the limit, that
     first request is rejected with OVERLOADED.
     """
-    stored_bytes_max: builtins.int
+    stored_bytes_max: _builtins.int
     """Maximum bytes stored in the namespace's topics, counting one replica. At the limit, publishes are rejected with
     OVERLOADED. Enforcement lags by a few seconds.
     """
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        topics_max: builtins.int = ...,
-        publish_bytes_per_second: builtins.int = ...,
-        calls_per_second: builtins.int = ...,
-        connections_max: builtins.int = ...,
-        stored_bytes_max: builtins.int = ...,
+        namespace: _builtins.str = ...,
+        topics_max: _builtins.int = ...,
+        publish_bytes_per_second: _builtins.int = ...,
+        calls_per_second: _builtins.int = ...,
+        connections_max: _builtins.int = ...,
+        stored_bytes_max: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["calls_per_second", b"calls_per_second", "connections_max", b"connections_max", "namespace", b"namespace", "publish_bytes_per_second", b"publish_bytes_per_second", "stored_bytes_max", b"stored_bytes_max", "topics_max", b"topics_max"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls_per_second", b"calls_per_second", "connections_max", b"connections_max", "namespace", b"namespace", "publish_bytes_per_second", b"publish_bytes_per_second", "stored_bytes_max", b"stored_bytes_max", "topics_max", b"topics_max"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Quota = Quota
+Global___Quota: _TypeAlias = Quota  # noqa: Y015
 
-@typing.final
-class ListQuotasRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListQuotasRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    page_size: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListQuotasRequest = ListQuotasRequest
+Global___ListQuotasRequest: _TypeAlias = ListQuotasRequest  # noqa: Y015
 
-@typing.final
-class ListQuotasResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListQuotasResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    QUOTAS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    QUOTAS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def quotas(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Quota]: ...
+    @_builtins.property
+    def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Quota]: ...
     def __init__(
         self,
         *,
-        quotas: collections.abc.Iterable[global___Quota] | None = ...,
-        next_page_token: builtins.str = ...,
+        quotas: _abc.Iterable[Global___Quota] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "quotas", b"quotas"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "quotas", b"quotas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListQuotasResponse = ListQuotasResponse
+Global___ListQuotasResponse: _TypeAlias = ListQuotasResponse  # noqa: Y015

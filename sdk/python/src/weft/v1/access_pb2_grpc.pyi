@@ -3,416 +3,296 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.access_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import access_pb2 as _access_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class AccessStub:
     """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
     administrators may call this service. Any node can serve these requests.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    SetRole: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.Role,
-        weft.v1.access_pb2.Role,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> AccessAsyncStub: ...
+    SetRole: _grpc.UnaryUnaryMultiCallable[_access_pb2.Role, _access_pb2.Role]
     """Creates or replaces a role. Open streams and calls that are no longer permitted are terminated within one second.
     The request is rejected if it would leave the cluster without an administrator.
     """
-
-    ListRoles: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListRolesRequest,
-        weft.v1.access_pb2.ListRolesResponse,
-    ]
+    ListRoles: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListRolesRequest, _access_pb2.ListRolesResponse]
     """Lists roles, sorted by name. The built-in `admin` role comes first."""
-
-    DeleteRole: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.DeleteRoleRequest,
-        weft.v1.access_pb2.DeleteRoleResponse,
-    ]
+    DeleteRole: _grpc.UnaryUnaryMultiCallable[_access_pb2.DeleteRoleRequest, _access_pb2.DeleteRoleResponse]
     """Deletes a role and all of its grants. The request is rejected if it would leave the cluster without an
     administrator.
     """
-
-    GrantRole: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.Grant,
-        weft.v1.access_pb2.Grant,
-    ]
+    GrantRole: _grpc.UnaryUnaryMultiCallable[_access_pb2.Grant, _access_pb2.Grant]
     """Grants a role. Repeating a grant has no effect."""
-
-    RevokeRole: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.Grant,
-        weft.v1.access_pb2.RevokeRoleResponse,
-    ]
+    RevokeRole: _grpc.UnaryUnaryMultiCallable[_access_pb2.Grant, _access_pb2.RevokeRoleResponse]
     """Revokes a grant. Fails with NOT_FOUND if the grant does not exist. The request is rejected if it would leave the
     cluster without an administrator.
     """
-
-    ListGrants: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListGrantsRequest,
-        weft.v1.access_pb2.ListGrantsResponse,
-    ]
+    ListGrants: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListGrantsRequest, _access_pb2.ListGrantsResponse]
     """Lists role grants."""
-
-    CreateToken: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.CreateTokenRequest,
-        weft.v1.access_pb2.CreateTokenResponse,
-    ]
+    CreateToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.CreateTokenRequest, _access_pb2.CreateTokenResponse]
     """Creates an authentication token. The secret is returned only in this response; nodes store only a hash."""
-
-    ListTokens: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListTokensRequest,
-        weft.v1.access_pb2.ListTokensResponse,
-    ]
+    ListTokens: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListTokensRequest, _access_pb2.ListTokensResponse]
     """Lists tokens, without their secrets."""
-
-    RevokeToken: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.RevokeTokenRequest,
-        weft.v1.access_pb2.RevokeTokenResponse,
-    ]
+    RevokeToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]
     """Revokes a token. Streams and calls opened with it are terminated within one second. Revoking the last administrator
     token is rejected unless `last` is set.
     """
-
-    SetUser: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.SetUserRequest,
-        weft.v1.access_pb2.User,
-    ]
+    SetUser: _grpc.UnaryUnaryMultiCallable[_access_pb2.SetUserRequest, _access_pb2.User]
     """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
     the password. Open connections stay open.
     """
-
-    ListUsers: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListUsersRequest,
-        weft.v1.access_pb2.ListUsersResponse,
-    ]
+    ListUsers: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListUsersRequest, _access_pb2.ListUsersResponse]
     """Lists users, sorted by name."""
-
-    DeleteUser: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.DeleteUserRequest,
-        weft.v1.access_pb2.DeleteUserResponse,
-    ]
+    DeleteUser: _grpc.UnaryUnaryMultiCallable[_access_pb2.DeleteUserRequest, _access_pb2.DeleteUserResponse]
     """Deletes a user. Its connections are closed within one second, and its grants remain."""
-
-    ExportUsers: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ExportUsersRequest,
-        weft.v1.access_pb2.SavedUsers,
-    ]
+    ExportUsers: _grpc.UnaryUnaryMultiCallable[_access_pb2.ExportUsersRequest, _access_pb2.SavedUsers]
     """Returns the users with their derived keys, for a backup."""
-
-    RestoreUsers: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.SavedUsers,
-        weft.v1.access_pb2.RestoreUsersResponse,
-    ]
+    RestoreUsers: _grpc.UnaryUnaryMultiCallable[_access_pb2.SavedUsers, _access_pb2.RestoreUsersResponse]
     """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
     deleted or whose name exists.
     """
-
-    SetAccessMode: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.SetAccessModeRequest,
-        weft.v1.access_pb2.SetAccessModeResponse,
-    ]
+    SetAccessMode: _grpc.UnaryUnaryMultiCallable[_access_pb2.SetAccessModeRequest, _access_pb2.SetAccessModeResponse]
     """Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
     A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
     """
-
-    SetQuota: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.Quota,
-        weft.v1.access_pb2.Quota,
-    ]
+    SetQuota: _grpc.UnaryUnaryMultiCallable[_access_pb2.Quota, _access_pb2.Quota]
     """Replaces a namespace's quota. A quota without any limit removes the quota."""
-
-    ListQuotas: grpc.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListQuotasRequest,
-        weft.v1.access_pb2.ListQuotasResponse,
-    ]
+    ListQuotas: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListQuotasRequest, _access_pb2.ListQuotasResponse]
     """Lists quotas, sorted by namespace."""
 
-class AccessAsyncStub:
+@_typing.type_check_only
+class AccessAsyncStub(AccessStub):
     """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
     administrators may call this service. Any node can serve these requests.
     """
 
-    SetRole: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.Role,
-        weft.v1.access_pb2.Role,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    SetRole: _aio.UnaryUnaryMultiCallable[_access_pb2.Role, _access_pb2.Role]  # type: ignore[assignment]
     """Creates or replaces a role. Open streams and calls that are no longer permitted are terminated within one second.
     The request is rejected if it would leave the cluster without an administrator.
     """
-
-    ListRoles: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListRolesRequest,
-        weft.v1.access_pb2.ListRolesResponse,
-    ]
+    ListRoles: _aio.UnaryUnaryMultiCallable[_access_pb2.ListRolesRequest, _access_pb2.ListRolesResponse]  # type: ignore[assignment]
     """Lists roles, sorted by name. The built-in `admin` role comes first."""
-
-    DeleteRole: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.DeleteRoleRequest,
-        weft.v1.access_pb2.DeleteRoleResponse,
-    ]
+    DeleteRole: _aio.UnaryUnaryMultiCallable[_access_pb2.DeleteRoleRequest, _access_pb2.DeleteRoleResponse]  # type: ignore[assignment]
     """Deletes a role and all of its grants. The request is rejected if it would leave the cluster without an
     administrator.
     """
-
-    GrantRole: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.Grant,
-        weft.v1.access_pb2.Grant,
-    ]
+    GrantRole: _aio.UnaryUnaryMultiCallable[_access_pb2.Grant, _access_pb2.Grant]  # type: ignore[assignment]
     """Grants a role. Repeating a grant has no effect."""
-
-    RevokeRole: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.Grant,
-        weft.v1.access_pb2.RevokeRoleResponse,
-    ]
+    RevokeRole: _aio.UnaryUnaryMultiCallable[_access_pb2.Grant, _access_pb2.RevokeRoleResponse]  # type: ignore[assignment]
     """Revokes a grant. Fails with NOT_FOUND if the grant does not exist. The request is rejected if it would leave the
     cluster without an administrator.
     """
-
-    ListGrants: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListGrantsRequest,
-        weft.v1.access_pb2.ListGrantsResponse,
-    ]
+    ListGrants: _aio.UnaryUnaryMultiCallable[_access_pb2.ListGrantsRequest, _access_pb2.ListGrantsResponse]  # type: ignore[assignment]
     """Lists role grants."""
-
-    CreateToken: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.CreateTokenRequest,
-        weft.v1.access_pb2.CreateTokenResponse,
-    ]
+    CreateToken: _aio.UnaryUnaryMultiCallable[_access_pb2.CreateTokenRequest, _access_pb2.CreateTokenResponse]  # type: ignore[assignment]
     """Creates an authentication token. The secret is returned only in this response; nodes store only a hash."""
-
-    ListTokens: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListTokensRequest,
-        weft.v1.access_pb2.ListTokensResponse,
-    ]
+    ListTokens: _aio.UnaryUnaryMultiCallable[_access_pb2.ListTokensRequest, _access_pb2.ListTokensResponse]  # type: ignore[assignment]
     """Lists tokens, without their secrets."""
-
-    RevokeToken: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.RevokeTokenRequest,
-        weft.v1.access_pb2.RevokeTokenResponse,
-    ]
+    RevokeToken: _aio.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]  # type: ignore[assignment]
     """Revokes a token. Streams and calls opened with it are terminated within one second. Revoking the last administrator
     token is rejected unless `last` is set.
     """
-
-    SetUser: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.SetUserRequest,
-        weft.v1.access_pb2.User,
-    ]
+    SetUser: _aio.UnaryUnaryMultiCallable[_access_pb2.SetUserRequest, _access_pb2.User]  # type: ignore[assignment]
     """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
     the password. Open connections stay open.
     """
-
-    ListUsers: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListUsersRequest,
-        weft.v1.access_pb2.ListUsersResponse,
-    ]
+    ListUsers: _aio.UnaryUnaryMultiCallable[_access_pb2.ListUsersRequest, _access_pb2.ListUsersResponse]  # type: ignore[assignment]
     """Lists users, sorted by name."""
-
-    DeleteUser: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.DeleteUserRequest,
-        weft.v1.access_pb2.DeleteUserResponse,
-    ]
+    DeleteUser: _aio.UnaryUnaryMultiCallable[_access_pb2.DeleteUserRequest, _access_pb2.DeleteUserResponse]  # type: ignore[assignment]
     """Deletes a user. Its connections are closed within one second, and its grants remain."""
-
-    ExportUsers: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ExportUsersRequest,
-        weft.v1.access_pb2.SavedUsers,
-    ]
+    ExportUsers: _aio.UnaryUnaryMultiCallable[_access_pb2.ExportUsersRequest, _access_pb2.SavedUsers]  # type: ignore[assignment]
     """Returns the users with their derived keys, for a backup."""
-
-    RestoreUsers: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.SavedUsers,
-        weft.v1.access_pb2.RestoreUsersResponse,
-    ]
+    RestoreUsers: _aio.UnaryUnaryMultiCallable[_access_pb2.SavedUsers, _access_pb2.RestoreUsersResponse]  # type: ignore[assignment]
     """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
     deleted or whose name exists.
     """
-
-    SetAccessMode: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.SetAccessModeRequest,
-        weft.v1.access_pb2.SetAccessModeResponse,
-    ]
+    SetAccessMode: _aio.UnaryUnaryMultiCallable[_access_pb2.SetAccessModeRequest, _access_pb2.SetAccessModeResponse]  # type: ignore[assignment]
     """Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
     A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
     """
-
-    SetQuota: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.Quota,
-        weft.v1.access_pb2.Quota,
-    ]
+    SetQuota: _aio.UnaryUnaryMultiCallable[_access_pb2.Quota, _access_pb2.Quota]  # type: ignore[assignment]
     """Replaces a namespace's quota. A quota without any limit removes the quota."""
-
-    ListQuotas: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.access_pb2.ListQuotasRequest,
-        weft.v1.access_pb2.ListQuotasResponse,
-    ]
+    ListQuotas: _aio.UnaryUnaryMultiCallable[_access_pb2.ListQuotasRequest, _access_pb2.ListQuotasResponse]  # type: ignore[assignment]
     """Lists quotas, sorted by namespace."""
 
-class AccessServicer(metaclass=abc.ABCMeta):
+class AccessServicer(metaclass=_abc_1.ABCMeta):
     """Manages roles, grants, authentication tokens, users and namespace quotas. If access control is enforced, only
     administrators may call this service. Any node can serve these requests.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetRole(
         self,
-        request: weft.v1.access_pb2.Role,
+        request: _access_pb2.Role,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.Role, collections.abc.Awaitable[weft.v1.access_pb2.Role]]:
+    ) -> _typing.Union[_access_pb2.Role, _abc.Awaitable[_access_pb2.Role]]:
         """Creates or replaces a role. Open streams and calls that are no longer permitted are terminated within one second.
         The request is rejected if it would leave the cluster without an administrator.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListRoles(
         self,
-        request: weft.v1.access_pb2.ListRolesRequest,
+        request: _access_pb2.ListRolesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.ListRolesResponse, collections.abc.Awaitable[weft.v1.access_pb2.ListRolesResponse]]:
+    ) -> _typing.Union[_access_pb2.ListRolesResponse, _abc.Awaitable[_access_pb2.ListRolesResponse]]:
         """Lists roles, sorted by name. The built-in `admin` role comes first."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteRole(
         self,
-        request: weft.v1.access_pb2.DeleteRoleRequest,
+        request: _access_pb2.DeleteRoleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.DeleteRoleResponse, collections.abc.Awaitable[weft.v1.access_pb2.DeleteRoleResponse]]:
+    ) -> _typing.Union[_access_pb2.DeleteRoleResponse, _abc.Awaitable[_access_pb2.DeleteRoleResponse]]:
         """Deletes a role and all of its grants. The request is rejected if it would leave the cluster without an
         administrator.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GrantRole(
         self,
-        request: weft.v1.access_pb2.Grant,
+        request: _access_pb2.Grant,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.Grant, collections.abc.Awaitable[weft.v1.access_pb2.Grant]]:
+    ) -> _typing.Union[_access_pb2.Grant, _abc.Awaitable[_access_pb2.Grant]]:
         """Grants a role. Repeating a grant has no effect."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RevokeRole(
         self,
-        request: weft.v1.access_pb2.Grant,
+        request: _access_pb2.Grant,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.RevokeRoleResponse, collections.abc.Awaitable[weft.v1.access_pb2.RevokeRoleResponse]]:
+    ) -> _typing.Union[_access_pb2.RevokeRoleResponse, _abc.Awaitable[_access_pb2.RevokeRoleResponse]]:
         """Revokes a grant. Fails with NOT_FOUND if the grant does not exist. The request is rejected if it would leave the
         cluster without an administrator.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListGrants(
         self,
-        request: weft.v1.access_pb2.ListGrantsRequest,
+        request: _access_pb2.ListGrantsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.ListGrantsResponse, collections.abc.Awaitable[weft.v1.access_pb2.ListGrantsResponse]]:
+    ) -> _typing.Union[_access_pb2.ListGrantsResponse, _abc.Awaitable[_access_pb2.ListGrantsResponse]]:
         """Lists role grants."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateToken(
         self,
-        request: weft.v1.access_pb2.CreateTokenRequest,
+        request: _access_pb2.CreateTokenRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.CreateTokenResponse, collections.abc.Awaitable[weft.v1.access_pb2.CreateTokenResponse]]:
+    ) -> _typing.Union[_access_pb2.CreateTokenResponse, _abc.Awaitable[_access_pb2.CreateTokenResponse]]:
         """Creates an authentication token. The secret is returned only in this response; nodes store only a hash."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListTokens(
         self,
-        request: weft.v1.access_pb2.ListTokensRequest,
+        request: _access_pb2.ListTokensRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.ListTokensResponse, collections.abc.Awaitable[weft.v1.access_pb2.ListTokensResponse]]:
+    ) -> _typing.Union[_access_pb2.ListTokensResponse, _abc.Awaitable[_access_pb2.ListTokensResponse]]:
         """Lists tokens, without their secrets."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RevokeToken(
         self,
-        request: weft.v1.access_pb2.RevokeTokenRequest,
+        request: _access_pb2.RevokeTokenRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.RevokeTokenResponse, collections.abc.Awaitable[weft.v1.access_pb2.RevokeTokenResponse]]:
+    ) -> _typing.Union[_access_pb2.RevokeTokenResponse, _abc.Awaitable[_access_pb2.RevokeTokenResponse]]:
         """Revokes a token. Streams and calls opened with it are terminated within one second. Revoking the last administrator
         token is rejected unless `last` is set.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetUser(
         self,
-        request: weft.v1.access_pb2.SetUserRequest,
+        request: _access_pb2.SetUserRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.User, collections.abc.Awaitable[weft.v1.access_pb2.User]]:
+    ) -> _typing.Union[_access_pb2.User, _abc.Awaitable[_access_pb2.User]]:
         """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
         the password. Open connections stay open.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListUsers(
         self,
-        request: weft.v1.access_pb2.ListUsersRequest,
+        request: _access_pb2.ListUsersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.ListUsersResponse, collections.abc.Awaitable[weft.v1.access_pb2.ListUsersResponse]]:
+    ) -> _typing.Union[_access_pb2.ListUsersResponse, _abc.Awaitable[_access_pb2.ListUsersResponse]]:
         """Lists users, sorted by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteUser(
         self,
-        request: weft.v1.access_pb2.DeleteUserRequest,
+        request: _access_pb2.DeleteUserRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.DeleteUserResponse, collections.abc.Awaitable[weft.v1.access_pb2.DeleteUserResponse]]:
+    ) -> _typing.Union[_access_pb2.DeleteUserResponse, _abc.Awaitable[_access_pb2.DeleteUserResponse]]:
         """Deletes a user. Its connections are closed within one second, and its grants remain."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ExportUsers(
         self,
-        request: weft.v1.access_pb2.ExportUsersRequest,
+        request: _access_pb2.ExportUsersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.SavedUsers, collections.abc.Awaitable[weft.v1.access_pb2.SavedUsers]]:
+    ) -> _typing.Union[_access_pb2.SavedUsers, _abc.Awaitable[_access_pb2.SavedUsers]]:
         """Returns the users with their derived keys, for a backup."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RestoreUsers(
         self,
-        request: weft.v1.access_pb2.SavedUsers,
+        request: _access_pb2.SavedUsers,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.RestoreUsersResponse, collections.abc.Awaitable[weft.v1.access_pb2.RestoreUsersResponse]]:
+    ) -> _typing.Union[_access_pb2.RestoreUsersResponse, _abc.Awaitable[_access_pb2.RestoreUsersResponse]]:
         """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
         deleted or whose name exists.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetAccessMode(
         self,
-        request: weft.v1.access_pb2.SetAccessModeRequest,
+        request: _access_pb2.SetAccessModeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.SetAccessModeResponse, collections.abc.Awaitable[weft.v1.access_pb2.SetAccessModeResponse]]:
+    ) -> _typing.Union[_access_pb2.SetAccessModeResponse, _abc.Awaitable[_access_pb2.SetAccessModeResponse]]:
         """Sets whether every node that starts enforces access control, whatever its `access.mode`. Running nodes keep their mode.
         A core node that starts with `access.mode = "enforce"` turns this on. Requires feature level 7.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetQuota(
         self,
-        request: weft.v1.access_pb2.Quota,
+        request: _access_pb2.Quota,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.Quota, collections.abc.Awaitable[weft.v1.access_pb2.Quota]]:
+    ) -> _typing.Union[_access_pb2.Quota, _abc.Awaitable[_access_pb2.Quota]]:
         """Replaces a namespace's quota. A quota without any limit removes the quota."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListQuotas(
         self,
-        request: weft.v1.access_pb2.ListQuotasRequest,
+        request: _access_pb2.ListQuotasRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.access_pb2.ListQuotasResponse, collections.abc.Awaitable[weft.v1.access_pb2.ListQuotasResponse]]:
+    ) -> _typing.Union[_access_pb2.ListQuotasResponse, _abc.Awaitable[_access_pb2.ListQuotasResponse]]:
         """Lists quotas, sorted by namespace."""
 
-def add_AccessServicer_to_server(servicer: AccessServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_AccessServicer_to_server(servicer: AccessServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,1565 +3,1774 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.message
-import typing
-import weft.v1.cluster_pb2
-import weft.v1.events_pb2
-import weft.v1.schedules_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from weft.v1 import cluster_pb2 as _cluster_pb2
+from weft.v1 import events_pb2 as _events_pb2
+from weft.v1 import schedules_pb2 as _schedules_pb2
+import builtins as _builtins
+import sys
+import typing as _typing
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
+else:
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-@typing.final
-class ExportPartitionRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    FROM_TICKET_FIELD_NUMBER: builtins.int
-    SINCE_CUT_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    partition: builtins.int
-    from_ticket: builtins.int
+@_typing.final
+class ExportPartitionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    FROM_TICKET_FIELD_NUMBER: _builtins.int
+    SINCE_CUT_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    partition: _builtins.int
+    from_ticket: _builtins.int
     """0 for the first page, then the `next_ticket` of the previous page."""
-    @property
-    def since_cut(self) -> global___CutTickets:
+    @_builtins.property
+    def since_cut(self) -> Global___CutTickets:
         """Requests `delivered_tickets`. Fails with OFFSET_TRIMMED if more than 10,000 of the shard's tickets have ended since."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        partition: builtins.int = ...,
-        from_ticket: builtins.int = ...,
-        since_cut: global___CutTickets | None = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        from_ticket: _builtins.int = ...,
+        since_cut: Global___CutTickets | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["since_cut", b"since_cut"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["from_ticket", b"from_ticket", "namespace", b"namespace", "partition", b"partition", "since_cut", b"since_cut", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["since_cut", b"since_cut"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_ticket", b"from_ticket", "namespace", b"namespace", "partition", b"partition", "since_cut", b"since_cut", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ExportPartitionRequest = ExportPartitionRequest
+Global___ExportPartitionRequest: _TypeAlias = ExportPartitionRequest  # noqa: Y015
 
-@typing.final
-class PartitionExport(google.protobuf.message.Message):
+@_typing.final
+class PartitionExport(_message.Message):
     """One page of a partition's export."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class DeliveredTicketsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class DeliveredTicketsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.int
-        value: builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
         def __init__(
             self,
             *,
-            key: builtins.int = ...,
-            value: builtins.int = ...,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    DELAYED_FIELD_NUMBER: builtins.int
-    NEXT_TICKET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    REDELIVERIES_FIELD_NUMBER: builtins.int
-    FORMER_TOPIC_IDS_FIELD_NUMBER: builtins.int
-    HISTORIES_FIELD_NUMBER: builtins.int
-    UNSENT_DEAD_LETTERS_FIELD_NUMBER: builtins.int
-    COMPACTED_BELOW_FIELD_NUMBER: builtins.int
-    DELIVERED_TICKETS_FIELD_NUMBER: builtins.int
-    TOMBSTONES_BELOW_FIELD_NUMBER: builtins.int
-    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
-    HAS_REPLACEMENTS_FIELD_NUMBER: builtins.int
-    ORIGIN_FIELD_NUMBER: builtins.int
-    FIRST_EPOCH_FIELD_NUMBER: builtins.int
-    next_ticket: builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    NEXT_TICKET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    REDELIVERIES_FIELD_NUMBER: _builtins.int
+    FORMER_TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    HISTORIES_FIELD_NUMBER: _builtins.int
+    UNSENT_DEAD_LETTERS_FIELD_NUMBER: _builtins.int
+    COMPACTED_BELOW_FIELD_NUMBER: _builtins.int
+    DELIVERED_TICKETS_FIELD_NUMBER: _builtins.int
+    TOMBSTONES_BELOW_FIELD_NUMBER: _builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: _builtins.int
+    HAS_REPLACEMENTS_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    FIRST_EPOCH_FIELD_NUMBER: _builtins.int
+    next_ticket: _builtins.int
     """The `from_ticket` of the next page. Absent on the last page."""
-    end_offset: builtins.int
+    end_offset: _builtins.int
     """The partition's end offset. Delayed events that were delivered before this page was read are below it."""
-    compacted_below: builtins.int
+    compacted_below: _builtins.int
     """No event from this offset on has caused compaction to remove an earlier one."""
-    tombstones_below: builtins.int
+    tombstones_below: _builtins.int
     """Compaction may have removed the tombstones below this offset."""
-    offset_floor: builtins.int
+    offset_floor: _builtins.int
     """The offset of the first event in a partition of the topic that has never had one."""
-    has_replacements: builtins.bool
+    has_replacements: _builtins.bool
     """With `since_cut`, whether an event that was delayed at the cut has been replaced by one that is still waiting. If its
     replacement has been delivered, it is in `delivered_tickets`.
     """
-    first_epoch: builtins.int
+    first_epoch: _builtins.int
     """The lowest epoch of deliveries since the topic was last promoted, or 0."""
-    @property
-    def delayed(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
+    @_builtins.property
+    def delayed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Packed batches of delayed events that are not yet due. The log time of each batch is its delivery time."""
 
-    @property
-    def redeliveries(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PendingRedeliveries]:
+    @_builtins.property
+    def redeliveries(self) -> _containers.RepeatedCompositeFieldContainer[Global___PendingRedeliveries]:
         """On the first page, the acked events that await redelivery, by consumer group."""
 
-    @property
-    def former_topic_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def former_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The IDs that the topic had before it was restored, newest first."""
 
-    @property
-    def histories(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]:
+    @_builtins.property
+    def histories(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetHistory]:
         """The topic's histories whose gaps are hidden from Kafka clients, oldest first."""
 
-    @property
-    def unsent_dead_letters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PendingRedeliveries]:
+    @_builtins.property
+    def unsent_dead_letters(self) -> _containers.RepeatedCompositeFieldContainer[Global___PendingRedeliveries]:
         """If `from_ticket` is the largest value, the dead-lettered events that may not be in their dead-letter topics yet."""
 
-    @property
-    def delivered_tickets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+    @_builtins.property
+    def delivered_tickets(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """With `since_cut`, the offsets of the events that were delayed at the cut and have been delivered since, by ticket."""
 
-    @property
-    def origin(self) -> global___TopicOrigin:
+    @_builtins.property
+    def origin(self) -> Global___TopicOrigin:
         """Set if the topic is a copy. See `MirroredTopic.origin`."""
 
     def __init__(
         self,
         *,
-        delayed: collections.abc.Iterable[builtins.bytes] | None = ...,
-        next_ticket: builtins.int | None = ...,
-        end_offset: builtins.int = ...,
-        redeliveries: collections.abc.Iterable[global___PendingRedeliveries] | None = ...,
-        former_topic_ids: collections.abc.Iterable[builtins.int] | None = ...,
-        histories: collections.abc.Iterable[global___OffsetHistory] | None = ...,
-        unsent_dead_letters: collections.abc.Iterable[global___PendingRedeliveries] | None = ...,
-        compacted_below: builtins.int = ...,
-        delivered_tickets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
-        tombstones_below: builtins.int = ...,
-        offset_floor: builtins.int = ...,
-        has_replacements: builtins.bool = ...,
-        origin: global___TopicOrigin | None = ...,
-        first_epoch: builtins.int = ...,
+        delayed: _abc.Iterable[_builtins.bytes] | None = ...,
+        next_ticket: _builtins.int | None = ...,
+        end_offset: _builtins.int = ...,
+        redeliveries: _abc.Iterable[Global___PendingRedeliveries] | None = ...,
+        former_topic_ids: _abc.Iterable[_builtins.int] | None = ...,
+        histories: _abc.Iterable[Global___OffsetHistory] | None = ...,
+        unsent_dead_letters: _abc.Iterable[Global___PendingRedeliveries] | None = ...,
+        compacted_below: _builtins.int = ...,
+        delivered_tickets: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        tombstones_below: _builtins.int = ...,
+        offset_floor: _builtins.int = ...,
+        has_replacements: _builtins.bool = ...,
+        origin: Global___TopicOrigin | None = ...,
+        first_epoch: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "next_ticket", b"next_ticket", "origin", b"origin"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "first_epoch", b"first_epoch", "former_topic_ids", b"former_topic_ids", "has_replacements", b"has_replacements", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "origin", b"origin", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_next_ticket", b"_next_ticket"]) -> typing.Literal["next_ticket"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_next_ticket", b"_next_ticket", "next_ticket", b"next_ticket", "origin", b"origin"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "first_epoch", b"first_epoch", "former_topic_ids", b"former_topic_ids", "has_replacements", b"has_replacements", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "origin", b"origin", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__next_ticket: _TypeAlias = _typing.Literal["next_ticket"]  # noqa: Y015
+    _WhichOneofArgType__next_ticket: _TypeAlias = _typing.Literal["_next_ticket", b"_next_ticket"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__next_ticket) -> _WhichOneofReturnType__next_ticket | None: ...
 
-global___PartitionExport = PartitionExport
+Global___PartitionExport: _TypeAlias = PartitionExport  # noqa: Y015
 
-@typing.final
-class PendingRedeliveries(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PendingRedeliveries(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    OFFSETS_FIELD_NUMBER: builtins.int
-    group: builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
     """The consumer group's ID."""
-    @property
-    def offsets(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
-        group: builtins.int = ...,
-        offsets: collections.abc.Iterable[builtins.int] | None = ...,
+        group: _builtins.int = ...,
+        offsets: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "offsets", b"offsets"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "offsets", b"offsets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PendingRedeliveries = PendingRedeliveries
+Global___PendingRedeliveries: _TypeAlias = PendingRedeliveries  # noqa: Y015
 
-@typing.final
-class RestoreTopicRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreTopicRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    EVENT_BYTES_MAX_FIELD_NUMBER: builtins.int
-    FORMER_IDS_FIELD_NUMBER: builtins.int
-    PARTITIONER_FIELD_NUMBER: builtins.int
-    EARLIER_PARTITIONS_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
-    partitions: builtins.int
-    event_bytes_max: builtins.int
-    partitioner: weft.v1.events_pb2.Partitioner.ValueType
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    EVENT_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    FORMER_IDS_FIELD_NUMBER: _builtins.int
+    PARTITIONER_FIELD_NUMBER: _builtins.int
+    EARLIER_PARTITIONS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
+    partitions: _builtins.int
+    event_bytes_max: _builtins.int
+    partitioner: _events_pb2.Partitioner.ValueType
     """The partitioner that placed the events in the backup."""
-    @property
-    def former_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def former_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The topic's ID in the backup, followed by its earlier IDs. File IDs that start with one of the first 16 keep
         working.
         """
 
-    @property
-    def earlier_partitions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def earlier_partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """See `Topic.earlier_partitions`."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        partitions: builtins.int = ...,
-        event_bytes_max: builtins.int = ...,
-        former_ids: collections.abc.Iterable[builtins.int] | None = ...,
-        partitioner: weft.v1.events_pb2.Partitioner.ValueType = ...,
-        earlier_partitions: collections.abc.Iterable[builtins.int] | None = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        partitions: _builtins.int = ...,
+        event_bytes_max: _builtins.int = ...,
+        former_ids: _abc.Iterable[_builtins.int] | None = ...,
+        partitioner: _events_pb2.Partitioner.ValueType = ...,
+        earlier_partitions: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "former_ids", b"former_ids", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "former_ids", b"former_ids", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreTopicRequest = RestoreTopicRequest
+Global___RestoreTopicRequest: _TypeAlias = RestoreTopicRequest  # noqa: Y015
 
-@typing.final
-class RestoreTopicResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreTopicResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The topic's ID in this cluster."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
+        id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreTopicResponse = RestoreTopicResponse
+Global___RestoreTopicResponse: _TypeAlias = RestoreTopicResponse  # noqa: Y015
 
-@typing.final
-class RestoreTopicsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreTopicsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPICS_FIELD_NUMBER: builtins.int
-    @property
-    def topics(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestoredTopic]: ...
+    TOPICS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredTopic]: ...
     def __init__(
         self,
         *,
-        topics: collections.abc.Iterable[global___RestoredTopic] | None = ...,
+        topics: _abc.Iterable[Global___RestoredTopic] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["topics", b"topics"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreTopicsRequest = RestoreTopicsRequest
+Global___RestoreTopicsRequest: _TypeAlias = RestoreTopicsRequest  # noqa: Y015
 
-@typing.final
-class RestoredTopic(google.protobuf.message.Message):
+@_typing.final
+class RestoredTopic(_message.Message):
     """A topic to create, with its histories."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    EARLIER_FIELD_NUMBER: builtins.int
-    ENDS_FIELD_NUMBER: builtins.int
-    @property
-    def topic(self) -> global___RestoreTopicRequest: ...
-    @property
-    def earlier(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]:
+    TOPIC_FIELD_NUMBER: _builtins.int
+    EARLIER_FIELD_NUMBER: _builtins.int
+    ENDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topic(self) -> Global___RestoreTopicRequest: ...
+    @_builtins.property
+    def earlier(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetHistory]:
         """See `RestoreHistoriesRequest`."""
 
-    @property
-    def ends(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    @_builtins.property
+    def ends(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
-        topic: global___RestoreTopicRequest | None = ...,
-        earlier: collections.abc.Iterable[global___OffsetHistory] | None = ...,
-        ends: collections.abc.Iterable[builtins.int] | None = ...,
+        topic: Global___RestoreTopicRequest | None = ...,
+        earlier: _abc.Iterable[Global___OffsetHistory] | None = ...,
+        ends: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["topic", b"topic"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["earlier", b"earlier", "ends", b"ends", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier", b"earlier", "ends", b"ends", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoredTopic = RestoredTopic
+Global___RestoredTopic: _TypeAlias = RestoredTopic  # noqa: Y015
 
-@typing.final
-class RestoreTopicsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreTopicsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreTopicsResponse = RestoreTopicsResponse
+Global___RestoreTopicsResponse: _TypeAlias = RestoreTopicsResponse  # noqa: Y015
 
-@typing.final
-class RestorePartitionRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestorePartitionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    CHUNK_FIELD_NUMBER: builtins.int
-    TICKS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    partition: builtins.int
-    @property
-    def chunk(self) -> global___RestoreChunk: ...
-    @property
-    def ticks(self) -> global___RestoredTicks:
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    CHUNK_FIELD_NUMBER: _builtins.int
+    TICKS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    partition: _builtins.int
+    @_builtins.property
+    def chunk(self) -> Global___RestoreChunk: ...
+    @_builtins.property
+    def ticks(self) -> Global___RestoredTicks:
         """The progress of a schedule that publishes to this partition. Pause the schedule until this request returns."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        partition: builtins.int = ...,
-        chunk: global___RestoreChunk | None = ...,
-        ticks: global___RestoredTicks | None = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        chunk: Global___RestoreChunk | None = ...,
+        ticks: Global___RestoredTicks | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["chunk", b"chunk", "ticks", b"ticks"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["chunk", b"chunk", "namespace", b"namespace", "partition", b"partition", "ticks", b"ticks", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "ticks", b"ticks"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "namespace", b"namespace", "partition", b"partition", "ticks", b"ticks", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestorePartitionRequest = RestorePartitionRequest
+Global___RestorePartitionRequest: _TypeAlias = RestorePartitionRequest  # noqa: Y015
 
-@typing.final
-class RestoredTicks(google.protobuf.message.Message):
+@_typing.final
+class RestoredTicks(_message.Message):
     """The ticks that a schedule had published. Ignored if it has published more since."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SCHEDULE_FIELD_NUMBER: builtins.int
-    TICKS_FIELD_NUMBER: builtins.int
-    LAST_MS_FIELD_NUMBER: builtins.int
-    schedule: builtins.str
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    TICKS_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    schedule: _builtins.str
     """The schedule's name."""
-    ticks: builtins.int
-    last_ms: builtins.int
+    ticks: _builtins.int
+    last_ms: _builtins.int
     """The time of the last tick, as Unix time in milliseconds."""
     def __init__(
         self,
         *,
-        schedule: builtins.str = ...,
-        ticks: builtins.int = ...,
-        last_ms: builtins.int = ...,
+        schedule: _builtins.str = ...,
+        ticks: _builtins.int = ...,
+        last_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["last_ms", b"last_ms", "schedule", b"schedule", "ticks", b"ticks"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_ms", b"last_ms", "schedule", b"schedule", "ticks", b"ticks"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoredTicks = RestoredTicks
+Global___RestoredTicks: _TypeAlias = RestoredTicks  # noqa: Y015
 
-@typing.final
-class RestoreChunk(google.protobuf.message.Message):
+@_typing.final
+class RestoreChunk(_message.Message):
     """A part of a partition's backup: at most 4,096 batches, together no larger than the largest packed batch. A chunk with
     only a `source` stores nothing, and can be used to read the progress. Any chunk for an empty partition makes it leave
     a gap in its offsets before the first event that is published.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SOURCE_FIELD_NUMBER: builtins.int
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    BATCHES_FIELD_NUMBER: builtins.int
-    DELAYED_FIELD_NUMBER: builtins.int
-    DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
-    RETENTION_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    source: builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    BATCHES_FIELD_NUMBER: _builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    DEDUP_WINDOW_MS_FIELD_NUMBER: _builtins.int
+    RETENTION_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    source: _builtins.int
     """Identifies the backup of the topic. All chunks of a partition must have the same value."""
-    start_offset: builtins.int
+    start_offset: _builtins.int
     """The partition's first retained offset. Ignored once the partition has advanced."""
-    dedup_window_ms: builtins.int
+    dedup_window_ms: _builtins.int
     """The deduplication window that the topic will have, in milliseconds. IDs of events within it are remembered."""
-    end_offset: builtins.int
+    end_offset: _builtins.int
     """If higher than the end of the restored events, the partition ends here, and the offsets between have no events. For
     the last chunk.
     """
-    @property
-    def batches(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
+    @_builtins.property
+    def batches(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Stored batches, in ascending order of offsets. Gaps count as compacted. A log time in the future is replaced with
         the present time.
         """
 
-    @property
-    def delayed(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
+    @_builtins.property
+    def delayed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Batches of delayed events. Their offsets number the partition's delayed events consecutively from 0, and their log
         times are the delivery times. The events get new tickets.
         """
 
-    @property
-    def retention(self) -> weft.v1.events_pb2.Retention:
+    @_builtins.property
+    def retention(self) -> _events_pb2.Retention:
         """The retention policy that the topic will have. It determines where segments end, and deletes nothing."""
 
     def __init__(
         self,
         *,
-        source: builtins.int = ...,
-        start_offset: builtins.int = ...,
-        batches: collections.abc.Iterable[builtins.bytes] | None = ...,
-        delayed: collections.abc.Iterable[builtins.bytes] | None = ...,
-        dedup_window_ms: builtins.int = ...,
-        retention: weft.v1.events_pb2.Retention | None = ...,
-        end_offset: builtins.int = ...,
+        source: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        batches: _abc.Iterable[_builtins.bytes] | None = ...,
+        delayed: _abc.Iterable[_builtins.bytes] | None = ...,
+        dedup_window_ms: _builtins.int = ...,
+        retention: _events_pb2.Retention | None = ...,
+        end_offset: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["batches", b"batches", "dedup_window_ms", b"dedup_window_ms", "delayed", b"delayed", "end_offset", b"end_offset", "retention", b"retention", "source", b"source", "start_offset", b"start_offset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["retention", b"retention"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "dedup_window_ms", b"dedup_window_ms", "delayed", b"delayed", "end_offset", b"end_offset", "retention", b"retention", "source", b"source", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreChunk = RestoreChunk
+Global___RestoreChunk: _TypeAlias = RestoreChunk  # noqa: Y015
 
-@typing.final
-class RestoreProgress(google.protobuf.message.Message):
+@_typing.final
+class RestoreProgress(_message.Message):
     """How much of a partition's backup is stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    DELAYED_FIELD_NUMBER: builtins.int
-    MIRRORED_FIELD_NUMBER: builtins.int
-    end_offset: builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    MIRRORED_FIELD_NUMBER: _builtins.int
+    end_offset: _builtins.int
     """The offset after the last restored event."""
-    delayed: builtins.int
+    delayed: _builtins.int
     """Number of restored delayed events."""
-    @property
-    def mirrored(self) -> global___MirroredPartition:
+    @_builtins.property
+    def mirrored(self) -> Global___MirroredPartition:
         """Set by `MirrorPartition`."""
 
     def __init__(
         self,
         *,
-        end_offset: builtins.int = ...,
-        delayed: builtins.int = ...,
-        mirrored: global___MirroredPartition | None = ...,
+        end_offset: _builtins.int = ...,
+        delayed: _builtins.int = ...,
+        mirrored: Global___MirroredPartition | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["mirrored", b"mirrored"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "end_offset", b"end_offset", "mirrored", b"mirrored"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mirrored", b"mirrored"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delayed", b"delayed", "end_offset", b"end_offset", "mirrored", b"mirrored"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreProgress = RestoreProgress
+Global___RestoreProgress: _TypeAlias = RestoreProgress  # noqa: Y015
 
-@typing.final
-class TakeCutRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TakeCutRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    HOLD_MS_FIELD_NUMBER: builtins.int
-    hold_ms: builtins.int
+    HOLD_MS_FIELD_NUMBER: _builtins.int
+    hold_ms: _builtins.int
     """The longest time for which a shard holds back its effects on others, in milliseconds: 1 to 10,000."""
     def __init__(
         self,
         *,
-        hold_ms: builtins.int = ...,
+        hold_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["hold_ms", b"hold_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hold_ms", b"hold_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TakeCutRequest = TakeCutRequest
+Global___TakeCutRequest: _TypeAlias = TakeCutRequest  # noqa: Y015
 
-@typing.final
-class Cut(google.protobuf.message.Message):
+@_typing.final
+class Cut(_message.Message):
     """A state of all shards in which each ack has exactly its outputs and dead letters, and each transaction is whole or absent."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    GROUP_ID_MAX_FIELD_NUMBER: builtins.int
-    REGISTRY_INDEX_FIELD_NUMBER: builtins.int
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    id: builtins.int
-    group_id_max: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    GROUP_ID_MAX_FIELD_NUMBER: _builtins.int
+    REGISTRY_INDEX_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    group_id_max: _builtins.int
     """Consumer groups with a higher ID were created after the cut began."""
-    registry_index: builtins.int
+    registry_index: _builtins.int
     """The registry's last index after the cut, or 0 if unknown. Two cuts with the same index have the same definitions."""
-    cluster_id: builtins.int
-    @property
-    def shards(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    cluster_id: _builtins.int
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The shards to read it from."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        shards: collections.abc.Iterable[builtins.int] | None = ...,
-        group_id_max: builtins.int = ...,
-        registry_index: builtins.int = ...,
-        cluster_id: builtins.int = ...,
+        id: _builtins.int = ...,
+        shards: _abc.Iterable[_builtins.int] | None = ...,
+        group_id_max: _builtins.int = ...,
+        registry_index: _builtins.int = ...,
+        cluster_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "group_id_max", b"group_id_max", "id", b"id", "registry_index", b"registry_index", "shards", b"shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "group_id_max", b"group_id_max", "id", b"id", "registry_index", b"registry_index", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Cut = Cut
+Global___Cut: _TypeAlias = Cut  # noqa: Y015
 
-@typing.final
-class ReadCutRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ReadCutRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    SHARD_FIELD_NUMBER: builtins.int
-    PAGE_FIELD_NUMBER: builtins.int
-    id: builtins.int
-    shard: builtins.int
-    page: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    shard: _builtins.int
+    page: _builtins.int
     """Counts from 0."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        shard: builtins.int = ...,
-        page: builtins.int = ...,
+        id: _builtins.int = ...,
+        shard: _builtins.int = ...,
+        page: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "page", b"page", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "page", b"page", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReadCutRequest = ReadCutRequest
+Global___ReadCutRequest: _TypeAlias = ReadCutRequest  # noqa: Y015
 
-@typing.final
-class CutPage(google.protobuf.message.Message):
+@_typing.final
+class CutPage(_message.Message):
     """A part of a cut. Topics and consumer groups are identified by their IDs. Partitions that were never used are omitted."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    CURSORS_FIELD_NUMBER: builtins.int
-    KAFKA_OFFSETS_FIELD_NUMBER: builtins.int
-    HAS_MORE_FIELD_NUMBER: builtins.int
-    SCHEDULES_FIELD_NUMBER: builtins.int
-    IS_SEALED_FIELD_NUMBER: builtins.int
-    SESSIONS_FIELD_NUMBER: builtins.int
-    TRANSACTIONAL_IDS_FIELD_NUMBER: builtins.int
-    has_more: builtins.bool
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    CURSORS_FIELD_NUMBER: _builtins.int
+    KAFKA_OFFSETS_FIELD_NUMBER: _builtins.int
+    HAS_MORE_FIELD_NUMBER: _builtins.int
+    SCHEDULES_FIELD_NUMBER: _builtins.int
+    IS_SEALED_FIELD_NUMBER: _builtins.int
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    TRANSACTIONAL_IDS_FIELD_NUMBER: _builtins.int
+    has_more: _builtins.bool
     """Whether another page follows."""
-    is_sealed: builtins.bool
+    is_sealed: _builtins.bool
     """On the first page: the shard's write mode was SEALED when the cut began."""
-    @property
-    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutPartition]: ...
-    @property
-    def cursors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutCursor]: ...
-    @property
-    def kafka_offsets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutKafkaOffset]: ...
-    @property
-    def schedules(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutSchedule]: ...
-    @property
-    def sessions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutSession]:
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___CutPartition]: ...
+    @_builtins.property
+    def cursors(self) -> _containers.RepeatedCompositeFieldContainer[Global___CutCursor]: ...
+    @_builtins.property
+    def kafka_offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___CutKafkaOffset]: ...
+    @_builtins.property
+    def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___CutSchedule]: ...
+    @_builtins.property
+    def sessions(self) -> _containers.RepeatedCompositeFieldContainer[Global___CutSession]:
         """The sessions of producers, and Kafka's transactional IDs without an undecided transaction. Only a sealed shard lists them.
         Their encoding is not part of the API.
         """
 
-    @property
-    def transactional_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]: ...
+    @_builtins.property
+    def transactional_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
         self,
         *,
-        partitions: collections.abc.Iterable[global___CutPartition] | None = ...,
-        cursors: collections.abc.Iterable[global___CutCursor] | None = ...,
-        kafka_offsets: collections.abc.Iterable[global___CutKafkaOffset] | None = ...,
-        has_more: builtins.bool = ...,
-        schedules: collections.abc.Iterable[global___CutSchedule] | None = ...,
-        is_sealed: builtins.bool = ...,
-        sessions: collections.abc.Iterable[global___CutSession] | None = ...,
-        transactional_ids: collections.abc.Iterable[builtins.bytes] | None = ...,
+        partitions: _abc.Iterable[Global___CutPartition] | None = ...,
+        cursors: _abc.Iterable[Global___CutCursor] | None = ...,
+        kafka_offsets: _abc.Iterable[Global___CutKafkaOffset] | None = ...,
+        has_more: _builtins.bool = ...,
+        schedules: _abc.Iterable[Global___CutSchedule] | None = ...,
+        is_sealed: _builtins.bool = ...,
+        sessions: _abc.Iterable[Global___CutSession] | None = ...,
+        transactional_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "has_more", b"has_more", "is_sealed", b"is_sealed", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions", "schedules", b"schedules", "sessions", b"sessions", "transactional_ids", b"transactional_ids"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursors", b"cursors", "has_more", b"has_more", "is_sealed", b"is_sealed", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions", "schedules", b"schedules", "sessions", b"sessions", "transactional_ids", b"transactional_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CutPage = CutPage
+Global___CutPage: _TypeAlias = CutPage  # noqa: Y015
 
-@typing.final
-class CutSession(google.protobuf.message.Message):
+@_typing.final
+class CutSession(_message.Message):
     """A producer's session in a partition."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    topic: builtins.int
-    partition: builtins.int
-    state: builtins.bytes
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
+    partition: _builtins.int
+    state: _builtins.bytes
     def __init__(
         self,
         *,
-        topic: builtins.int = ...,
-        partition: builtins.int = ...,
-        state: builtins.bytes = ...,
+        topic: _builtins.int = ...,
+        partition: _builtins.int = ...,
+        state: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["partition", b"partition", "state", b"state", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "state", b"state", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CutSession = CutSession
+Global___CutSession: _TypeAlias = CutSession  # noqa: Y015
 
-@typing.final
-class CutSchedule(google.protobuf.message.Message):
+@_typing.final
+class CutSchedule(_message.Message):
     """The progress of a schedule at a cut."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    TICKS_FIELD_NUMBER: builtins.int
-    SINCE_MS_FIELD_NUMBER: builtins.int
-    id: builtins.int
-    topic: builtins.int
-    partition: builtins.int
-    since_ms: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    TICKS_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    topic: _builtins.int
+    partition: _builtins.int
+    since_ms: _builtins.int
     """When the schedule was created or last resumed, as Unix time in milliseconds."""
-    @property
-    def ticks(self) -> global___RestoredTicks:
+    @_builtins.property
+    def ticks(self) -> Global___RestoredTicks:
         """The name is empty if the schedule has been deleted since."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        topic: builtins.int = ...,
-        partition: builtins.int = ...,
-        ticks: global___RestoredTicks | None = ...,
-        since_ms: builtins.int = ...,
+        id: _builtins.int = ...,
+        topic: _builtins.int = ...,
+        partition: _builtins.int = ...,
+        ticks: Global___RestoredTicks | None = ...,
+        since_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ticks", b"ticks"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "partition", b"partition", "since_ms", b"since_ms", "ticks", b"ticks", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ticks", b"ticks"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "partition", b"partition", "since_ms", b"since_ms", "ticks", b"ticks", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CutSchedule = CutSchedule
+Global___CutSchedule: _TypeAlias = CutSchedule  # noqa: Y015
 
-@typing.final
-class CutPartition(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CutPartition(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class OpenTransactionsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class OpenTransactionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.int
-        value: builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
         def __init__(
             self,
             *,
-            key: builtins.int = ...,
-            value: builtins.int = ...,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    OPEN_TRANSACTIONS_FIELD_NUMBER: builtins.int
-    DELAYED_FIELD_NUMBER: builtins.int
-    DELETED_BELOW_FIELD_NUMBER: builtins.int
-    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
-    topic: builtins.int
-    partition: builtins.int
-    start_offset: builtins.int
-    end_offset: builtins.int
-    deleted_below: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    OPEN_TRANSACTIONS_FIELD_NUMBER: _builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    DELETED_BELOW_FIELD_NUMBER: _builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
+    partition: _builtins.int
+    start_offset: _builtins.int
+    end_offset: _builtins.int
+    deleted_below: _builtins.int
     """Events below this offset were deleted. Unlike `start_offset`, it can precede a gap between histories."""
-    offset_floor: builtins.int
+    offset_floor: _builtins.int
     """The offset of the next event if a gap precedes it, otherwise 0."""
-    @property
-    def open_transactions(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+    @_builtins.property
+    def open_transactions(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """The first offset of each open Kafka transaction, by producer ID. The producer's batches from there on are not part of
         the cut, even if they are committed later.
         """
 
-    @property
-    def delayed(self) -> global___CutTickets:
+    @_builtins.property
+    def delayed(self) -> Global___CutTickets:
         """Absent if the partition has no delayed events."""
 
     def __init__(
         self,
         *,
-        topic: builtins.int = ...,
-        partition: builtins.int = ...,
-        start_offset: builtins.int = ...,
-        end_offset: builtins.int = ...,
-        open_transactions: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
-        delayed: global___CutTickets | None = ...,
-        deleted_below: builtins.int = ...,
-        offset_floor: builtins.int = ...,
+        topic: _builtins.int = ...,
+        partition: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        open_transactions: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        delayed: Global___CutTickets | None = ...,
+        deleted_below: _builtins.int = ...,
+        offset_floor: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["delayed", b"delayed"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "deleted_below", b"deleted_below", "end_offset", b"end_offset", "offset_floor", b"offset_floor", "open_transactions", b"open_transactions", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["delayed", b"delayed"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delayed", b"delayed", "deleted_below", b"deleted_below", "end_offset", b"end_offset", "offset_floor", b"offset_floor", "open_transactions", b"open_transactions", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CutPartition = CutPartition
+Global___CutPartition: _TypeAlias = CutPartition  # noqa: Y015
 
-@typing.final
-class CutTickets(google.protobuf.message.Message):
+@_typing.final
+class CutTickets(_message.Message):
     """The delayed events of a partition at a cut."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    COUNT_FIELD_NUMBER: builtins.int
-    NEXT_FIELD_NUMBER: builtins.int
-    LAST_ENDED_FIELD_NUMBER: builtins.int
-    count: builtins.int
-    next: builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    NEXT_FIELD_NUMBER: _builtins.int
+    LAST_ENDED_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    next: _builtins.int
     """Tickets from this number on were issued after the cut."""
-    last_ended: builtins.int
+    last_ended: _builtins.int
     """The shard's last ticket that was delivered or cancelled before the cut."""
     def __init__(
         self,
         *,
-        count: builtins.int = ...,
-        next: builtins.int = ...,
-        last_ended: builtins.int | None = ...,
+        count: _builtins.int = ...,
+        next: _builtins.int = ...,
+        last_ended: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_last_ended", b"_last_ended", "last_ended", b"last_ended"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_last_ended", b"_last_ended", "count", b"count", "last_ended", b"last_ended", "next", b"next"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_last_ended", b"_last_ended"]) -> typing.Literal["last_ended"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_ended", b"_last_ended", "last_ended", b"last_ended"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_ended", b"_last_ended", "count", b"count", "last_ended", b"last_ended", "next", b"next"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__last_ended: _TypeAlias = _typing.Literal["last_ended"]  # noqa: Y015
+    _WhichOneofArgType__last_ended: _TypeAlias = _typing.Literal["_last_ended", b"_last_ended"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_ended) -> _WhichOneofReturnType__last_ended | None: ...
 
-global___CutTickets = CutTickets
+Global___CutTickets: _TypeAlias = CutTickets  # noqa: Y015
 
-@typing.final
-class CutCursor(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CutCursor(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    CURSOR_FIELD_NUMBER: builtins.int
-    REDELIVERIES_FIELD_NUMBER: builtins.int
-    UNSENT_DEAD_LETTERS_FIELD_NUMBER: builtins.int
-    group: builtins.int
-    @property
-    def cursor(self) -> weft.v1.events_pb2.GroupCursor:
+    GROUP_FIELD_NUMBER: _builtins.int
+    CURSOR_FIELD_NUMBER: _builtins.int
+    REDELIVERIES_FIELD_NUMBER: _builtins.int
+    UNSENT_DEAD_LETTERS_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    @_builtins.property
+    def cursor(self) -> _events_pb2.GroupCursor:
         """Has only the partition and the acks, with all ranges."""
 
-    @property
-    def redeliveries(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def redeliveries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Acked events that await redelivery."""
 
-    @property
-    def unsent_dead_letters(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def unsent_dead_letters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Dead-lettered events whose copies are not part of the cut. They must be restored as unacked."""
 
     def __init__(
         self,
         *,
-        group: builtins.int = ...,
-        cursor: weft.v1.events_pb2.GroupCursor | None = ...,
-        redeliveries: collections.abc.Iterable[builtins.int] | None = ...,
-        unsent_dead_letters: collections.abc.Iterable[builtins.int] | None = ...,
+        group: _builtins.int = ...,
+        cursor: _events_pb2.GroupCursor | None = ...,
+        redeliveries: _abc.Iterable[_builtins.int] | None = ...,
+        unsent_dead_letters: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["cursor", b"cursor"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cursor", b"cursor", "group", b"group", "redeliveries", b"redeliveries", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor", "group", b"group", "redeliveries", b"redeliveries", "unsent_dead_letters", b"unsent_dead_letters"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CutCursor = CutCursor
+Global___CutCursor: _TypeAlias = CutCursor  # noqa: Y015
 
-@typing.final
-class CutKafkaOffset(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CutKafkaOffset(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    group: builtins.str
+    GROUP_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
     """The Kafka group, which is in the topic's namespace."""
-    topic: builtins.int
-    partition: builtins.int
-    offset: builtins.int
-    metadata: builtins.str
+    topic: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
+    metadata: _builtins.str
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        topic: builtins.int = ...,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
-        metadata: builtins.str = ...,
+        group: _builtins.str = ...,
+        topic: _builtins.int = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        metadata: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CutKafkaOffset = CutKafkaOffset
+Global___CutKafkaOffset: _TypeAlias = CutKafkaOffset  # noqa: Y015
 
-@typing.final
-class HoldRetentionRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class HoldRetentionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    HOLDER_FIELD_NUMBER: builtins.int
-    RELEASE_FIELD_NUMBER: builtins.int
-    holder: builtins.int
+    HOLDER_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    holder: _builtins.int
     """A random number that identifies the caller. A node keeps the holds of 64 callers."""
-    release: builtins.bool
+    release: _builtins.bool
     """Ends the caller's hold."""
     def __init__(
         self,
         *,
-        holder: builtins.int = ...,
-        release: builtins.bool = ...,
+        holder: _builtins.int = ...,
+        release: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["holder", b"holder", "release", b"release"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["holder", b"holder", "release", b"release"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HoldRetentionRequest = HoldRetentionRequest
+Global___HoldRetentionRequest: _TypeAlias = HoldRetentionRequest  # noqa: Y015
 
-@typing.final
-class HoldRetentionResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class HoldRetentionResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HoldRetentionResponse = HoldRetentionResponse
+Global___HoldRetentionResponse: _TypeAlias = HoldRetentionResponse  # noqa: Y015
 
-@typing.final
-class OffsetHistory(google.protobuf.message.Message):
+@_typing.final
+class OffsetHistory(_message.Message):
     """The beginning of a history of a topic: its creation under a name that was used before, or a restore."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FLOOR_FIELD_NUMBER: builtins.int
-    ENDS_FIELD_NUMBER: builtins.int
-    floor: builtins.int
+    FLOOR_FIELD_NUMBER: _builtins.int
+    ENDS_FIELD_NUMBER: _builtins.int
+    floor: _builtins.int
     """The offset of the history's first event in each partition."""
-    @property
-    def ends(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def ends(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The end offset of each partition before the history began. It is 0 for partitions that are not listed."""
 
     def __init__(
         self,
         *,
-        floor: builtins.int = ...,
-        ends: collections.abc.Iterable[builtins.int] | None = ...,
+        floor: _builtins.int = ...,
+        ends: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ends", b"ends", "floor", b"floor"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ends", b"ends", "floor", b"floor"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OffsetHistory = OffsetHistory
+Global___OffsetHistory: _TypeAlias = OffsetHistory  # noqa: Y015
 
-@typing.final
-class RestoreHistoriesRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreHistoriesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    EARLIER_FIELD_NUMBER: builtins.int
-    ENDS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    @property
-    def earlier(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]:
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    EARLIER_FIELD_NUMBER: _builtins.int
+    ENDS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    @_builtins.property
+    def earlier(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetHistory]:
         """`PartitionExport.histories` of the backup: at most 63."""
 
-    @property
-    def ends(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def ends(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The end offset that each partition will have after the restore."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        earlier: collections.abc.Iterable[global___OffsetHistory] | None = ...,
-        ends: collections.abc.Iterable[builtins.int] | None = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        earlier: _abc.Iterable[Global___OffsetHistory] | None = ...,
+        ends: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["earlier", b"earlier", "ends", b"ends", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier", b"earlier", "ends", b"ends", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreHistoriesRequest = RestoreHistoriesRequest
+Global___RestoreHistoriesRequest: _TypeAlias = RestoreHistoriesRequest  # noqa: Y015
 
-@typing.final
-class RestoreHistoriesResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreHistoriesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreHistoriesResponse = RestoreHistoriesResponse
+Global___RestoreHistoriesResponse: _TypeAlias = RestoreHistoriesResponse  # noqa: Y015
 
-@typing.final
-class ExportTokensRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ExportTokensRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ExportTokensRequest = ExportTokensRequest
+Global___ExportTokensRequest: _TypeAlias = ExportTokensRequest  # noqa: Y015
 
-@typing.final
-class SavedTokens(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SavedTokens(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOKENS_FIELD_NUMBER: builtins.int
-    REVOKED_FIELD_NUMBER: builtins.int
-    @property
-    def tokens(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SavedToken]: ...
-    @property
-    def revoked(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    TOKENS_FIELD_NUMBER: _builtins.int
+    REVOKED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___SavedToken]: ...
+    @_builtins.property
+    def revoked(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The IDs of revoked tokens, oldest first."""
 
     def __init__(
         self,
         *,
-        tokens: collections.abc.Iterable[global___SavedToken] | None = ...,
-        revoked: collections.abc.Iterable[builtins.str] | None = ...,
+        tokens: _abc.Iterable[Global___SavedToken] | None = ...,
+        revoked: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revoked", b"revoked", "tokens", b"tokens"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revoked", b"revoked", "tokens", b"tokens"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SavedTokens = SavedTokens
+Global___SavedTokens: _TypeAlias = SavedTokens  # noqa: Y015
 
-@typing.final
-class SavedToken(google.protobuf.message.Message):
+@_typing.final
+class SavedToken(_message.Message):
     """A token without its secret."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    PRINCIPAL_FIELD_NUMBER: builtins.int
-    GROUPS_FIELD_NUMBER: builtins.int
-    SECRET_SHA256_FIELD_NUMBER: builtins.int
-    EXPIRES_MS_FIELD_NUMBER: builtins.int
-    id: builtins.str
-    principal: builtins.str
-    secret_sha256: builtins.bytes
+    ID_FIELD_NUMBER: _builtins.int
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    SECRET_SHA256_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    principal: _builtins.str
+    secret_sha256: _builtins.bytes
     """The SHA-256 of the secret."""
-    expires_ms: builtins.int
+    expires_ms: _builtins.int
     """When the token expires, as Unix time in milliseconds. 0 means never."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]: ...
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        principal: builtins.str = ...,
-        groups: collections.abc.Iterable[builtins.str] | None = ...,
-        secret_sha256: builtins.bytes = ...,
-        expires_ms: builtins.int = ...,
+        id: _builtins.str = ...,
+        principal: _builtins.str = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
+        secret_sha256: _builtins.bytes = ...,
+        expires_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["expires_ms", b"expires_ms", "groups", b"groups", "id", b"id", "principal", b"principal", "secret_sha256", b"secret_sha256"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_ms", b"expires_ms", "groups", b"groups", "id", b"id", "principal", b"principal", "secret_sha256", b"secret_sha256"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SavedToken = SavedToken
+Global___SavedToken: _TypeAlias = SavedToken  # noqa: Y015
 
-@typing.final
-class RestoreTokensResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreTokensResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreTokensResponse = RestoreTokensResponse
+Global___RestoreTokensResponse: _TypeAlias = RestoreTokensResponse  # noqa: Y015
 
-@typing.final
-class RecordBackupRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-
-global___RecordBackupRequest = RecordBackupRequest
-
-@typing.final
-class RecordBackupResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RecordBackupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RecordBackupResponse = RecordBackupResponse
+Global___RecordBackupRequest: _TypeAlias = RecordBackupRequest  # noqa: Y015
 
-@typing.final
-class ChangeMirrorRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RecordBackupResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    HOLDER_FIELD_NUMBER: builtins.int
-    ATTACH_FIELD_NUMBER: builtins.int
-    REPORT_FIELD_NUMBER: builtins.int
-    PUT_TOPIC_FIELD_NUMBER: builtins.int
-    CANCEL_SWITCH_FIELD_NUMBER: builtins.int
-    PROMOTE_FIELD_NUMBER: builtins.int
-    BEGIN_HISTORY_FIELD_NUMBER: builtins.int
-    PUT_SCHEDULE_FIELD_NUMBER: builtins.int
-    FINISH_FIELD_NUMBER: builtins.int
-    DELETE_FIELD_NUMBER: builtins.int
-    RENAME_TOPIC_FIELD_NUMBER: builtins.int
-    RECORD_GAP_FIELD_NUMBER: builtins.int
-    PROMOTE_WITH_FENCE_FIELD_NUMBER: builtins.int
-    CONFIRM_FENCE_FIELD_NUMBER: builtins.int
-    PUT_PRODUCERS_FIELD_NUMBER: builtins.int
-    REVERSE_FIELD_NUMBER: builtins.int
-    PUT_GROUP_IDS_FIELD_NUMBER: builtins.int
-    AVOID_BROKER_IDS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordBackupResponse: _TypeAlias = RecordBackupResponse  # noqa: Y015
+
+@_typing.final
+class ChangeMirrorRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    HOLDER_FIELD_NUMBER: _builtins.int
+    ATTACH_FIELD_NUMBER: _builtins.int
+    REPORT_FIELD_NUMBER: _builtins.int
+    PUT_TOPIC_FIELD_NUMBER: _builtins.int
+    CANCEL_SWITCH_FIELD_NUMBER: _builtins.int
+    PROMOTE_FIELD_NUMBER: _builtins.int
+    BEGIN_HISTORY_FIELD_NUMBER: _builtins.int
+    PUT_SCHEDULE_FIELD_NUMBER: _builtins.int
+    FINISH_FIELD_NUMBER: _builtins.int
+    DELETE_FIELD_NUMBER: _builtins.int
+    RENAME_TOPIC_FIELD_NUMBER: _builtins.int
+    RECORD_GAP_FIELD_NUMBER: _builtins.int
+    PROMOTE_WITH_FENCE_FIELD_NUMBER: _builtins.int
+    CONFIRM_FENCE_FIELD_NUMBER: _builtins.int
+    PUT_PRODUCERS_FIELD_NUMBER: _builtins.int
+    REVERSE_FIELD_NUMBER: _builtins.int
+    PUT_GROUP_IDS_FIELD_NUMBER: _builtins.int
+    AVOID_BROKER_IDS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The mirror's name: 1 to 64 characters from `a-z A-Z 0-9 . _ -`."""
-    holder: builtins.int
+    holder: _builtins.int
     """A random number that identifies the process that copies. The steps of a promotion do not need it."""
-    cancel_switch: builtins.bool
+    cancel_switch: _builtins.bool
     """Ends a switch that has not reached the promotion. With a `holder`, only that process's switch."""
-    promote: weft.v1.cluster_pb2.MirrorPromotion.ValueType
+    promote: _cluster_pb2.MirrorPromotion.ValueType
     """Fences the holder and begins the promotion. Only the holder of a switch can make a PLANNED one."""
-    finish: builtins.bool
+    finish: _builtins.bool
     """Completes a promotion, which makes the topics writable."""
-    delete: builtins.bool
+    delete: _builtins.bool
     """Deletes the mirror. If the value is true, also its read-only topics. Otherwise it must not have any."""
-    promote_with_fence: weft.v1.cluster_pb2.MirrorPromotion.ValueType
+    promote_with_fence: _cluster_pb2.MirrorPromotion.ValueType
     """Like `promote`, and makes the fence pending. Also possible after a promotion."""
-    confirm_fence: builtins.bool
+    confirm_fence: _builtins.bool
     """Records that the source of a pending fence is read-only."""
-    @property
-    def attach(self) -> global___AttachMirror: ...
-    @property
-    def report(self) -> global___MirrorReport: ...
-    @property
-    def put_topic(self) -> global___MirroredTopic:
+    @_builtins.property
+    def attach(self) -> Global___AttachMirror: ...
+    @_builtins.property
+    def report(self) -> Global___MirrorReport: ...
+    @_builtins.property
+    def put_topic(self) -> Global___MirroredTopic:
         """Creates a read-only topic, or replaces its settings. Fails with TOPIC_EXISTS if the name belongs to another topic."""
 
-    @property
-    def begin_history(self) -> global___MirroredHistory:
+    @_builtins.property
+    def begin_history(self) -> Global___MirroredHistory:
         """During a promotion, begins a new history of a topic."""
 
-    @property
-    def put_schedule(self) -> global___MirroredSchedule:
+    @_builtins.property
+    def put_schedule(self) -> Global___MirroredSchedule:
         """During a promotion, creates a schedule with its original times."""
 
-    @property
-    def rename_topic(self) -> global___MirroredName: ...
-    @property
-    def record_gap(self) -> weft.v1.cluster_pb2.MirrorGap:
+    @_builtins.property
+    def rename_topic(self) -> Global___MirroredName: ...
+    @_builtins.property
+    def record_gap(self) -> _cluster_pb2.MirrorGap:
         """Adds to `MirrorStatus.gaps`. A gap that overlaps or adjoins a listed one extends it."""
 
-    @property
-    def put_producers(self) -> global___NamedProducers:
+    @_builtins.property
+    def put_producers(self) -> Global___NamedProducers:
         """Continues the source's named producers, so that opening one here fences its session there."""
 
-    @property
-    def reverse(self) -> global___ReverseMirror: ...
-    @property
-    def put_group_ids(self) -> global___OriginalGroupIds:
+    @_builtins.property
+    def reverse(self) -> Global___ReverseMirror: ...
+    @_builtins.property
+    def put_group_ids(self) -> Global___OriginalGroupIds:
         """Sets `Group.original_id` during a promotion."""
 
-    @property
-    def avoid_broker_ids(self) -> global___BrokerIds:
+    @_builtins.property
+    def avoid_broker_ids(self) -> Global___BrokerIds:
         """Gives this cluster's Kafka brokers other IDs than the source's. librdkafka keeps a coordinator's address until its ID changes."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        holder: builtins.int = ...,
-        attach: global___AttachMirror | None = ...,
-        report: global___MirrorReport | None = ...,
-        put_topic: global___MirroredTopic | None = ...,
-        cancel_switch: builtins.bool = ...,
-        promote: weft.v1.cluster_pb2.MirrorPromotion.ValueType = ...,
-        begin_history: global___MirroredHistory | None = ...,
-        put_schedule: global___MirroredSchedule | None = ...,
-        finish: builtins.bool = ...,
-        delete: builtins.bool = ...,
-        rename_topic: global___MirroredName | None = ...,
-        record_gap: weft.v1.cluster_pb2.MirrorGap | None = ...,
-        promote_with_fence: weft.v1.cluster_pb2.MirrorPromotion.ValueType = ...,
-        confirm_fence: builtins.bool = ...,
-        put_producers: global___NamedProducers | None = ...,
-        reverse: global___ReverseMirror | None = ...,
-        put_group_ids: global___OriginalGroupIds | None = ...,
-        avoid_broker_ids: global___BrokerIds | None = ...,
+        name: _builtins.str = ...,
+        holder: _builtins.int = ...,
+        attach: Global___AttachMirror | None = ...,
+        report: Global___MirrorReport | None = ...,
+        put_topic: Global___MirroredTopic | None = ...,
+        cancel_switch: _builtins.bool = ...,
+        promote: _cluster_pb2.MirrorPromotion.ValueType = ...,
+        begin_history: Global___MirroredHistory | None = ...,
+        put_schedule: Global___MirroredSchedule | None = ...,
+        finish: _builtins.bool = ...,
+        delete: _builtins.bool = ...,
+        rename_topic: Global___MirroredName | None = ...,
+        record_gap: _cluster_pb2.MirrorGap | None = ...,
+        promote_with_fence: _cluster_pb2.MirrorPromotion.ValueType = ...,
+        confirm_fence: _builtins.bool = ...,
+        put_producers: Global___NamedProducers | None = ...,
+        reverse: Global___ReverseMirror | None = ...,
+        put_group_ids: Global___OriginalGroupIds | None = ...,
+        avoid_broker_ids: Global___BrokerIds | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["attach", b"attach", "avoid_broker_ids", b"avoid_broker_ids", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_group_ids", b"put_group_ids", "put_producers", b"put_producers", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report", "reverse", b"reverse"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["attach", b"attach", "avoid_broker_ids", b"avoid_broker_ids", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "holder", b"holder", "name", b"name", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_group_ids", b"put_group_ids", "put_producers", b"put_producers", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report", "reverse", b"reverse"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["change", b"change"]) -> typing.Literal["attach", "report", "put_topic", "cancel_switch", "promote", "begin_history", "put_schedule", "finish", "delete", "rename_topic", "record_gap", "promote_with_fence", "confirm_fence", "put_producers", "reverse", "put_group_ids", "avoid_broker_ids"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "avoid_broker_ids", b"avoid_broker_ids", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_group_ids", b"put_group_ids", "put_producers", b"put_producers", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report", "reverse", b"reverse"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "avoid_broker_ids", b"avoid_broker_ids", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "holder", b"holder", "name", b"name", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_group_ids", b"put_group_ids", "put_producers", b"put_producers", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report", "reverse", b"reverse"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["attach", "report", "put_topic", "cancel_switch", "promote", "begin_history", "put_schedule", "finish", "delete", "rename_topic", "record_gap", "promote_with_fence", "confirm_fence", "put_producers", "reverse", "put_group_ids", "avoid_broker_ids"]  # noqa: Y015
+    _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 
-global___ChangeMirrorRequest = ChangeMirrorRequest
+Global___ChangeMirrorRequest: _TypeAlias = ChangeMirrorRequest  # noqa: Y015
 
-@typing.final
-class ChangeMirrorResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ChangeMirrorResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MIRROR_FIELD_NUMBER: builtins.int
-    TOPIC_FIELD_NUMBER: builtins.int
-    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
-    REDIRECT_FIELD_NUMBER: builtins.int
-    BROKER_IDS_FIELD_NUMBER: builtins.int
-    topic: builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: _builtins.int
+    REDIRECT_FIELD_NUMBER: _builtins.int
+    BROKER_IDS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
     """After `put_topic` and `begin_history`, the topic's ID and offset floor."""
-    offset_floor: builtins.int
-    @property
-    def mirror(self) -> weft.v1.cluster_pb2.MirrorStatus:
+    offset_floor: _builtins.int
+    @_builtins.property
+    def mirror(self) -> _cluster_pb2.MirrorStatus:
         """Absent after a deletion."""
 
-    @property
-    def redirect(self) -> weft.v1.cluster_pb2.ClusterRedirect:
+    @_builtins.property
+    def redirect(self) -> _cluster_pb2.ClusterRedirect:
         """The redirect with which the source can send its clients to this cluster."""
 
-    @property
-    def broker_ids(self) -> global___BrokerIds: ...
+    @_builtins.property
+    def broker_ids(self) -> Global___BrokerIds: ...
     def __init__(
         self,
         *,
-        mirror: weft.v1.cluster_pb2.MirrorStatus | None = ...,
-        topic: builtins.int = ...,
-        offset_floor: builtins.int = ...,
-        redirect: weft.v1.cluster_pb2.ClusterRedirect | None = ...,
-        broker_ids: global___BrokerIds | None = ...,
+        mirror: _cluster_pb2.MirrorStatus | None = ...,
+        topic: _builtins.int = ...,
+        offset_floor: _builtins.int = ...,
+        redirect: _cluster_pb2.ClusterRedirect | None = ...,
+        broker_ids: Global___BrokerIds | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["broker_ids", b"broker_ids", "mirror", b"mirror", "redirect", b"redirect"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["broker_ids", b"broker_ids", "mirror", b"mirror", "offset_floor", b"offset_floor", "redirect", b"redirect", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["broker_ids", b"broker_ids", "mirror", b"mirror", "redirect", b"redirect"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_ids", b"broker_ids", "mirror", b"mirror", "offset_floor", b"offset_floor", "redirect", b"redirect", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ChangeMirrorResponse = ChangeMirrorResponse
+Global___ChangeMirrorResponse: _TypeAlias = ChangeMirrorResponse  # noqa: Y015
 
-@typing.final
-class BrokerIds(google.protobuf.message.Message):
+@_typing.final
+class BrokerIds(_message.Message):
     """The IDs of all Kafka brokers of a cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    IDS_FIELD_NUMBER: builtins.int
-    @property
-    def ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
-        ids: collections.abc.Iterable[builtins.int] | None = ...,
+        ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ids", b"ids"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BrokerIds = BrokerIds
+Global___BrokerIds: _TypeAlias = BrokerIds  # noqa: Y015
 
-@typing.final
-class ReverseMirror(google.protobuf.message.Message):
+@_typing.final
+class ReverseMirror(_message.Message):
     """Makes the source of a planned switch the standby of the cluster that it has switched to. Its topics keep their events, and lose
     their groups, timers and producers. All transactional IDs and members of Kafka groups are dropped, and the write mode is reset.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPICS_FIELD_NUMBER: builtins.int
-    SOURCE_TOPICS_FIELD_NUMBER: builtins.int
-    CHECKPOINT_FIELD_NUMBER: builtins.int
-    @property
-    def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    TOPICS_FIELD_NUMBER: _builtins.int
+    SOURCE_TOPICS_FIELD_NUMBER: _builtins.int
+    CHECKPOINT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The IDs of the topics that become mirrored, and in the same order their IDs at the new source."""
 
-    @property
-    def source_topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
-    @property
-    def checkpoint(self) -> weft.v1.cluster_pb2.MirrorCheckpoint:
+    @_builtins.property
+    def source_topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def checkpoint(self) -> _cluster_pb2.MirrorCheckpoint:
         """This cluster's own state, which a promotion restores until the first round replaces it."""
 
     def __init__(
         self,
         *,
-        topics: collections.abc.Iterable[builtins.int] | None = ...,
-        source_topics: collections.abc.Iterable[builtins.int] | None = ...,
-        checkpoint: weft.v1.cluster_pb2.MirrorCheckpoint | None = ...,
+        topics: _abc.Iterable[_builtins.int] | None = ...,
+        source_topics: _abc.Iterable[_builtins.int] | None = ...,
+        checkpoint: _cluster_pb2.MirrorCheckpoint | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "source_topics", b"source_topics", "topics", b"topics"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "source_topics", b"source_topics", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReverseMirror = ReverseMirror
+Global___ReverseMirror: _TypeAlias = ReverseMirror  # noqa: Y015
 
-@typing.final
-class OriginalGroupIds(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class OriginalGroupIds(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMES_FIELD_NUMBER: builtins.int
-    IDS_FIELD_NUMBER: builtins.int
-    topic: builtins.int
-    @property
-    def names(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    IDS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of its groups, and in the same order their IDs. A group that does not exist is skipped."""
 
-    @property
-    def ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    @_builtins.property
+    def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
-        topic: builtins.int = ...,
-        names: collections.abc.Iterable[builtins.str] | None = ...,
-        ids: collections.abc.Iterable[builtins.int] | None = ...,
+        topic: _builtins.int = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ids", b"ids", "names", b"names", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids", "names", b"names", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OriginalGroupIds = OriginalGroupIds
+Global___OriginalGroupIds: _TypeAlias = OriginalGroupIds  # noqa: Y015
 
-@typing.final
-class AttachMirror(google.protobuf.message.Message):
+@_typing.final
+class AttachMirror(_message.Message):
     """Creates a mirror if necessary, and begins a new epoch, which fences earlier requests."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SOURCE_FIELD_NUMBER: builtins.int
-    TAKES_OVER_FIELD_NUMBER: builtins.int
-    IS_SWITCH_FIELD_NUMBER: builtins.int
-    source: builtins.str
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TAKES_OVER_FIELD_NUMBER: _builtins.int
+    IS_SWITCH_FIELD_NUMBER: _builtins.int
+    source: _builtins.str
     """See `MirrorStatus.source`. Fails with FAILED_PRECONDITION if the mirror has another."""
-    takes_over: builtins.bool
+    takes_over: _builtins.bool
     """Replaces the current holder. During a switch, only another switch can."""
-    is_switch: builtins.bool
+    is_switch: _builtins.bool
     def __init__(
         self,
         *,
-        source: builtins.str = ...,
-        takes_over: builtins.bool = ...,
-        is_switch: builtins.bool = ...,
+        source: _builtins.str = ...,
+        takes_over: _builtins.bool = ...,
+        is_switch: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["is_switch", b"is_switch", "source", b"source", "takes_over", b"takes_over"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_switch", b"is_switch", "source", b"source", "takes_over", b"takes_over"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AttachMirror = AttachMirror
+Global___AttachMirror: _TypeAlias = AttachMirror  # noqa: Y015
 
-@typing.final
-class MirrorReport(google.protobuf.message.Message):
+@_typing.final
+class MirrorReport(_message.Message):
     """A heartbeat of the holder."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PROBLEM_FIELD_NUMBER: builtins.int
-    IS_STOPPED_FIELD_NUMBER: builtins.int
-    CHECKPOINT_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    AGE_MS_FIELD_NUMBER: builtins.int
-    ROUND_FIELD_NUMBER: builtins.int
-    problem: builtins.str
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    IS_STOPPED_FIELD_NUMBER: _builtins.int
+    CHECKPOINT_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    ROUND_FIELD_NUMBER: _builtins.int
+    problem: _builtins.str
     """See `MirrorStatus`."""
-    is_stopped: builtins.bool
-    epoch: builtins.int
-    age_ms: builtins.int
-    @property
-    def checkpoint(self) -> weft.v1.cluster_pb2.MirrorCheckpoint:
+    is_stopped: _builtins.bool
+    epoch: _builtins.int
+    age_ms: _builtins.int
+    @_builtins.property
+    def checkpoint(self) -> _cluster_pb2.MirrorCheckpoint:
         """A new checkpoint, the epoch in which it was written, and the age of its cut in milliseconds."""
 
-    @property
-    def round(self) -> weft.v1.cluster_pb2.MirrorRound:
+    @_builtins.property
+    def round(self) -> _cluster_pb2.MirrorRound:
         """The round that has ended in that epoch."""
 
     def __init__(
         self,
         *,
-        problem: builtins.str = ...,
-        is_stopped: builtins.bool = ...,
-        checkpoint: weft.v1.cluster_pb2.MirrorCheckpoint | None = ...,
-        epoch: builtins.int = ...,
-        age_ms: builtins.int = ...,
-        round: weft.v1.cluster_pb2.MirrorRound | None = ...,
+        problem: _builtins.str = ...,
+        is_stopped: _builtins.bool = ...,
+        checkpoint: _cluster_pb2.MirrorCheckpoint | None = ...,
+        epoch: _builtins.int = ...,
+        age_ms: _builtins.int = ...,
+        round: _cluster_pb2.MirrorRound | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "round", b"round"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["age_ms", b"age_ms", "checkpoint", b"checkpoint", "epoch", b"epoch", "is_stopped", b"is_stopped", "problem", b"problem", "round", b"round"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "round", b"round"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "checkpoint", b"checkpoint", "epoch", b"epoch", "is_stopped", b"is_stopped", "problem", b"problem", "round", b"round"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirrorReport = MirrorReport
+Global___MirrorReport: _TypeAlias = MirrorReport  # noqa: Y015
 
-@typing.final
-class MirroredName(google.protobuf.message.Message):
+@_typing.final
+class MirroredName(_message.Message):
     """Renames a mirrored topic within its namespace. A topic that is set aside has the name `_weft.deleted.ID.NAME`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    topic: builtins.int
-    name: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
+    name: _builtins.str
     """If empty, the topic is set aside. Otherwise, another topic of the mirror that has this name is."""
     def __init__(
         self,
         *,
-        topic: builtins.int = ...,
-        name: builtins.str = ...,
+        topic: _builtins.int = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirroredName = MirroredName
+Global___MirroredName: _TypeAlias = MirroredName  # noqa: Y015
 
-@typing.final
-class MirroredTopic(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class MirroredTopic(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTINGS_FIELD_NUMBER: builtins.int
-    IDENTITY_FIELD_NUMBER: builtins.int
-    FORMER_IDS_FIELD_NUMBER: builtins.int
-    HISTORIES_FIELD_NUMBER: builtins.int
-    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
-    ORIGIN_FIELD_NUMBER: builtins.int
-    FIRST_EPOCH_FIELD_NUMBER: builtins.int
-    identity: builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    IDENTITY_FIELD_NUMBER: _builtins.int
+    FORMER_IDS_FIELD_NUMBER: _builtins.int
+    HISTORIES_FIELD_NUMBER: _builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    FIRST_EPOCH_FIELD_NUMBER: _builtins.int
+    identity: _builtins.int
     """Distinguishes the source's topics of this name."""
-    offset_floor: builtins.int
-    first_epoch: builtins.int
+    offset_floor: _builtins.int
+    first_epoch: _builtins.int
     """See `PartitionExport`. A promotion continues above it."""
-    @property
-    def settings(self) -> weft.v1.events_pb2.Topic:
+    @_builtins.property
+    def settings(self) -> _events_pb2.Topic:
         """The topic at the source. Its ID is kept if this cluster has not used it."""
 
-    @property
-    def former_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def former_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """See `PartitionExport`."""
 
-    @property
-    def histories(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]: ...
-    @property
-    def origin(self) -> global___TopicOrigin:
+    @_builtins.property
+    def histories(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetHistory]: ...
+    @_builtins.property
+    def origin(self) -> Global___TopicOrigin:
         """The topic that was copied first. A new copy takes its Kafka topic ID."""
 
     def __init__(
         self,
         *,
-        settings: weft.v1.events_pb2.Topic | None = ...,
-        identity: builtins.int = ...,
-        former_ids: collections.abc.Iterable[builtins.int] | None = ...,
-        histories: collections.abc.Iterable[global___OffsetHistory] | None = ...,
-        offset_floor: builtins.int = ...,
-        origin: global___TopicOrigin | None = ...,
-        first_epoch: builtins.int = ...,
+        settings: _events_pb2.Topic | None = ...,
+        identity: _builtins.int = ...,
+        former_ids: _abc.Iterable[_builtins.int] | None = ...,
+        histories: _abc.Iterable[Global___OffsetHistory] | None = ...,
+        offset_floor: _builtins.int = ...,
+        origin: Global___TopicOrigin | None = ...,
+        first_epoch: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["origin", b"origin", "settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["first_epoch", b"first_epoch", "former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "origin", b"origin", "settings", b"settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["origin", b"origin", "settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_epoch", b"first_epoch", "former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "origin", b"origin", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirroredTopic = MirroredTopic
+Global___MirroredTopic: _TypeAlias = MirroredTopic  # noqa: Y015
 
-@typing.final
-class TopicOrigin(google.protobuf.message.Message):
+@_typing.final
+class TopicOrigin(_message.Message):
     """A topic in another cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    TOPIC_FIELD_NUMBER: builtins.int
-    cluster_id: builtins.int
-    topic: builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.int
+    topic: _builtins.int
     def __init__(
         self,
         *,
-        cluster_id: builtins.int = ...,
-        topic: builtins.int = ...,
+        cluster_id: _builtins.int = ...,
+        topic: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TopicOrigin = TopicOrigin
+Global___TopicOrigin: _TypeAlias = TopicOrigin  # noqa: Y015
 
-@typing.final
-class MirroredHistory(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class MirroredHistory(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    ENDS_FIELD_NUMBER: builtins.int
-    END_MAX_FIELD_NUMBER: builtins.int
-    topic: builtins.int
-    end_max: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    ENDS_FIELD_NUMBER: _builtins.int
+    END_MAX_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
+    end_max: _builtins.int
     """The highest end of any partition, including the events that are discarded."""
-    @property
-    def ends(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def ends(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The end of the events that each partition keeps."""
 
     def __init__(
         self,
         *,
-        topic: builtins.int = ...,
-        ends: collections.abc.Iterable[builtins.int] | None = ...,
-        end_max: builtins.int = ...,
+        topic: _builtins.int = ...,
+        ends: _abc.Iterable[_builtins.int] | None = ...,
+        end_max: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["end_max", b"end_max", "ends", b"ends", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_max", b"end_max", "ends", b"ends", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirroredHistory = MirroredHistory
+Global___MirroredHistory: _TypeAlias = MirroredHistory  # noqa: Y015
 
-@typing.final
-class MirroredSchedule(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class MirroredSchedule(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    SCHEDULE_FIELD_NUMBER: builtins.int
-    SINCE_MS_FIELD_NUMBER: builtins.int
-    topic: builtins.int
-    since_ms: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
+    since_ms: _builtins.int
     """See `CutSchedule.since_ms`."""
-    @property
-    def schedule(self) -> weft.v1.schedules_pb2.Schedule: ...
+    @_builtins.property
+    def schedule(self) -> _schedules_pb2.Schedule: ...
     def __init__(
         self,
         *,
-        topic: builtins.int = ...,
-        schedule: weft.v1.schedules_pb2.Schedule | None = ...,
-        since_ms: builtins.int = ...,
+        topic: _builtins.int = ...,
+        schedule: _schedules_pb2.Schedule | None = ...,
+        since_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["schedule", b"schedule"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["schedule", b"schedule", "since_ms", b"since_ms", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["schedule", b"schedule"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["schedule", b"schedule", "since_ms", b"since_ms", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirroredSchedule = MirroredSchedule
+Global___MirroredSchedule: _TypeAlias = MirroredSchedule  # noqa: Y015
 
-@typing.final
-class MirrorPartitionRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class MirrorPartitionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    CHUNK_FIELD_NUMBER: builtins.int
-    STEP_FIELD_NUMBER: builtins.int
-    TICKS_FIELD_NUMBER: builtins.int
-    topic: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    CHUNK_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
+    TICKS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
     """The topic's ID in this cluster."""
-    partition: builtins.int
-    @property
-    def chunk(self) -> global___RestoreChunk:
+    partition: _builtins.int
+    @_builtins.property
+    def chunk(self) -> Global___RestoreChunk:
         """Only `batches` and `delayed` are used."""
 
-    @property
-    def step(self) -> global___MirrorStep: ...
-    @property
-    def ticks(self) -> global___RestoredTicks: ...
+    @_builtins.property
+    def step(self) -> Global___MirrorStep: ...
+    @_builtins.property
+    def ticks(self) -> Global___RestoredTicks: ...
     def __init__(
         self,
         *,
-        topic: builtins.int = ...,
-        partition: builtins.int = ...,
-        chunk: global___RestoreChunk | None = ...,
-        step: global___MirrorStep | None = ...,
-        ticks: global___RestoredTicks | None = ...,
+        topic: _builtins.int = ...,
+        partition: _builtins.int = ...,
+        chunk: Global___RestoreChunk | None = ...,
+        step: Global___MirrorStep | None = ...,
+        ticks: Global___RestoredTicks | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["chunk", b"chunk", "step", b"step", "ticks", b"ticks"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["chunk", b"chunk", "partition", b"partition", "step", b"step", "ticks", b"ticks", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "step", b"step", "ticks", b"ticks"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "partition", b"partition", "step", b"step", "ticks", b"ticks", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirrorPartitionRequest = MirrorPartitionRequest
+Global___MirrorPartitionRequest: _TypeAlias = MirrorPartitionRequest  # noqa: Y015
 
-@typing.final
-class MirrorStep(google.protobuf.message.Message):
+@_typing.final
+class MirrorStep(_message.Message):
     """What a mirror does to a partition besides storing batches. With only an `epoch`, it fences older ones and reads the progress."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EPOCH_FIELD_NUMBER: builtins.int
-    FROM_OFFSET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    SOURCE_MARK_FIELD_NUMBER: builtins.int
-    BOUNDS_FIELD_NUMBER: builtins.int
-    IS_FINAL_FIELD_NUMBER: builtins.int
-    SESSIONS_FIELD_NUMBER: builtins.int
-    epoch: builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    FROM_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    SOURCE_MARK_FIELD_NUMBER: _builtins.int
+    BOUNDS_FIELD_NUMBER: _builtins.int
+    IS_FINAL_FIELD_NUMBER: _builtins.int
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
     """See `MirrorStatus.epoch`."""
-    from_offset: builtins.int
+    from_offset: _builtins.int
     """The chunk has all events from `from_offset` to `end_offset`. Readers do not see them until `bounds` include them."""
-    end_offset: builtins.int
-    source_mark: builtins.int
+    end_offset: _builtins.int
+    source_mark: _builtins.int
     """Stored for the mirror's own use, if the partition's end advances."""
-    is_final: builtins.bool
+    is_final: _builtins.bool
     """Discards the events that `bounds` exclude, and rejects further ones."""
-    @property
-    def bounds(self) -> global___MirrorBounds: ...
-    @property
-    def sessions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
+    @_builtins.property
+    def bounds(self) -> Global___MirrorBounds: ...
+    @_builtins.property
+    def sessions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """`CutSession.state` of the sessions to continue."""
 
     def __init__(
         self,
         *,
-        epoch: builtins.int = ...,
-        from_offset: builtins.int = ...,
-        end_offset: builtins.int = ...,
-        source_mark: builtins.int = ...,
-        bounds: global___MirrorBounds | None = ...,
-        is_final: builtins.bool = ...,
-        sessions: collections.abc.Iterable[builtins.bytes] | None = ...,
+        epoch: _builtins.int = ...,
+        from_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        source_mark: _builtins.int = ...,
+        bounds: Global___MirrorBounds | None = ...,
+        is_final: _builtins.bool = ...,
+        sessions: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["bounds", b"bounds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["bounds", b"bounds", "end_offset", b"end_offset", "epoch", b"epoch", "from_offset", b"from_offset", "is_final", b"is_final", "sessions", b"sessions", "source_mark", b"source_mark"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds", "end_offset", b"end_offset", "epoch", b"epoch", "from_offset", b"from_offset", "is_final", b"is_final", "sessions", b"sessions", "source_mark", b"source_mark"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirrorStep = MirrorStep
+Global___MirrorStep: _TypeAlias = MirrorStep  # noqa: Y015
 
-@typing.final
-class MirrorBounds(google.protobuf.message.Message):
+@_typing.final
+class MirrorBounds(_message.Message):
     """The part of a partition that belongs to a checkpoint."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class OpenTransactionsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class OpenTransactionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.int
-        value: builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
         def __init__(
             self,
             *,
-            key: builtins.int = ...,
-            value: builtins.int = ...,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    OPEN_TRANSACTIONS_FIELD_NUMBER: builtins.int
-    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
-    start_offset: builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    OPEN_TRANSACTIONS_FIELD_NUMBER: _builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: _builtins.int
+    start_offset: _builtins.int
     """Earlier events are deleted."""
-    end_offset: builtins.int
-    offset_floor: builtins.int
-    @property
-    def open_transactions(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+    end_offset: _builtins.int
+    offset_floor: _builtins.int
+    @_builtins.property
+    def open_transactions(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """See `CutPartition`. Without an `offset_floor`, the partition keeps its own."""
 
     def __init__(
         self,
         *,
-        start_offset: builtins.int = ...,
-        end_offset: builtins.int = ...,
-        open_transactions: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
-        offset_floor: builtins.int | None = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        open_transactions: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        offset_floor: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_offset_floor", b"_offset_floor", "offset_floor", b"offset_floor"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_offset_floor", b"_offset_floor", "end_offset", b"end_offset", "offset_floor", b"offset_floor", "open_transactions", b"open_transactions", "start_offset", b"start_offset"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_offset_floor", b"_offset_floor"]) -> typing.Literal["offset_floor"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_offset_floor", b"_offset_floor", "offset_floor", b"offset_floor"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset_floor", b"_offset_floor", "end_offset", b"end_offset", "offset_floor", b"offset_floor", "open_transactions", b"open_transactions", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__offset_floor: _TypeAlias = _typing.Literal["offset_floor"]  # noqa: Y015
+    _WhichOneofArgType__offset_floor: _TypeAlias = _typing.Literal["_offset_floor", b"_offset_floor"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offset_floor) -> _WhichOneofReturnType__offset_floor | None: ...
 
-global___MirrorBounds = MirrorBounds
+Global___MirrorBounds: _TypeAlias = MirrorBounds  # noqa: Y015
 
-@typing.final
-class MirroredPartition(google.protobuf.message.Message):
+@_typing.final
+class MirroredPartition(_message.Message):
     """The state of a partition of a mirrored topic."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EPOCH_FIELD_NUMBER: builtins.int
-    VISIBLE_BELOW_FIELD_NUMBER: builtins.int
-    LAST_EVENT_FIELD_NUMBER: builtins.int
-    SOURCE_MARK_FIELD_NUMBER: builtins.int
-    IS_FINAL_FIELD_NUMBER: builtins.int
-    epoch: builtins.int
-    visible_below: builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    VISIBLE_BELOW_FIELD_NUMBER: _builtins.int
+    LAST_EVENT_FIELD_NUMBER: _builtins.int
+    SOURCE_MARK_FIELD_NUMBER: _builtins.int
+    IS_FINAL_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
+    visible_below: _builtins.int
     """Readers stop at this offset."""
-    source_mark: builtins.int
+    source_mark: _builtins.int
     """See `MirrorStep`."""
-    is_final: builtins.bool
-    @property
-    def last_event(self) -> global___MirroredEvent: ...
+    is_final: _builtins.bool
+    @_builtins.property
+    def last_event(self) -> Global___MirroredEvent: ...
     def __init__(
         self,
         *,
-        epoch: builtins.int = ...,
-        visible_below: builtins.int = ...,
-        last_event: global___MirroredEvent | None = ...,
-        source_mark: builtins.int = ...,
-        is_final: builtins.bool = ...,
+        epoch: _builtins.int = ...,
+        visible_below: _builtins.int = ...,
+        last_event: Global___MirroredEvent | None = ...,
+        source_mark: _builtins.int = ...,
+        is_final: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["last_event", b"last_event"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "is_final", b"is_final", "last_event", b"last_event", "source_mark", b"source_mark", "visible_below", b"visible_below"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last_event", b"last_event"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "is_final", b"is_final", "last_event", b"last_event", "source_mark", b"source_mark", "visible_below", b"visible_below"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirroredPartition = MirroredPartition
+Global___MirroredPartition: _TypeAlias = MirroredPartition  # noqa: Y015
 
-@typing.final
-class MirroredEvent(google.protobuf.message.Message):
+@_typing.final
+class MirroredEvent(_message.Message):
     """Identifies an event at a mirror's source."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OFFSET_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    LOG_TIME_MS_FIELD_NUMBER: builtins.int
-    offset: builtins.int
-    epoch: builtins.int
-    log_time_ms: builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    LOG_TIME_MS_FIELD_NUMBER: _builtins.int
+    offset: _builtins.int
+    epoch: _builtins.int
+    log_time_ms: _builtins.int
     def __init__(
         self,
         *,
-        offset: builtins.int = ...,
-        epoch: builtins.int = ...,
-        log_time_ms: builtins.int = ...,
+        offset: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        log_time_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "log_time_ms", b"log_time_ms", "offset", b"offset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "log_time_ms", b"log_time_ms", "offset", b"offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirroredEvent = MirroredEvent
+Global___MirroredEvent: _TypeAlias = MirroredEvent  # noqa: Y015
 
-@typing.final
-class SetWriteModeRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SetWriteModeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MODE_FIELD_NUMBER: builtins.int
-    SWITCH_ID_FIELD_NUMBER: builtins.int
-    REDIRECT_FIELD_NUMBER: builtins.int
-    mode: weft.v1.cluster_pb2.WriteMode.ValueType
-    @property
-    def switch_id(self) -> global___SwitchId:
+    MODE_FIELD_NUMBER: _builtins.int
+    SWITCH_ID_FIELD_NUMBER: _builtins.int
+    REDIRECT_FIELD_NUMBER: _builtins.int
+    mode: _cluster_pb2.WriteMode.ValueType
+    @_builtins.property
+    def switch_id(self) -> Global___SwitchId:
         """The switch that makes the request. While another or a later switch restricts the cluster, the request fails with
         FAILED_PRECONDITION. If absent, the request applies whichever switch that is.
         """
 
-    @property
-    def redirect(self) -> weft.v1.cluster_pb2.ClusterRedirect:
+    @_builtins.property
+    def redirect(self) -> _cluster_pb2.ClusterRedirect:
         """Sends the cluster's clients to the standby, instead of changing the mode. Fails with FAILED_PRECONDITION unless that
         switch has sealed the cluster. A request that allows writes ends the redirect.
         """
@@ -1569,132 +1778,165 @@ class SetWriteModeRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        mode: weft.v1.cluster_pb2.WriteMode.ValueType = ...,
-        switch_id: global___SwitchId | None = ...,
-        redirect: weft.v1.cluster_pb2.ClusterRedirect | None = ...,
+        mode: _cluster_pb2.WriteMode.ValueType = ...,
+        switch_id: Global___SwitchId | None = ...,
+        redirect: _cluster_pb2.ClusterRedirect | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["redirect", b"redirect", "switch_id", b"switch_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["mode", b"mode", "redirect", b"redirect", "switch_id", b"switch_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["redirect", b"redirect", "switch_id", b"switch_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "redirect", b"redirect", "switch_id", b"switch_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetWriteModeRequest = SetWriteModeRequest
+Global___SetWriteModeRequest: _TypeAlias = SetWriteModeRequest  # noqa: Y015
 
-@typing.final
-class SwitchId(google.protobuf.message.Message):
+@_typing.final
+class SwitchId(_message.Message):
     """Identifies a planned switch."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STANDBY_CLUSTER_ID_FIELD_NUMBER: builtins.int
-    MIRROR_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    standby_cluster_id: builtins.int
-    mirror: builtins.str
+    STANDBY_CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    standby_cluster_id: _builtins.int
+    mirror: _builtins.str
     """The mirror's name and epoch in the standby."""
-    epoch: builtins.int
+    epoch: _builtins.int
     def __init__(
         self,
         *,
-        standby_cluster_id: builtins.int = ...,
-        mirror: builtins.str = ...,
-        epoch: builtins.int = ...,
+        standby_cluster_id: _builtins.int = ...,
+        mirror: _builtins.str = ...,
+        epoch: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "mirror", b"mirror", "standby_cluster_id", b"standby_cluster_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "mirror", b"mirror", "standby_cluster_id", b"standby_cluster_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SwitchId = SwitchId
+Global___SwitchId: _TypeAlias = SwitchId  # noqa: Y015
 
-@typing.final
-class SetWriteModeResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SetWriteModeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetWriteModeResponse = SetWriteModeResponse
+Global___SetWriteModeResponse: _TypeAlias = SetWriteModeResponse  # noqa: Y015
 
-@typing.final
-class ExportProducersRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ExportProducersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    AFTER_NAME_FIELD_NUMBER: builtins.int
-    after_name: builtins.str
+    AFTER_NAME_FIELD_NUMBER: _builtins.int
+    after_name: _builtins.str
     """The last name of the previous page."""
     def __init__(
         self,
         *,
-        after_name: builtins.str = ...,
+        after_name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["after_name", b"after_name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_name", b"after_name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ExportProducersRequest = ExportProducersRequest
+Global___ExportProducersRequest: _TypeAlias = ExportProducersRequest  # noqa: Y015
 
-@typing.final
-class NamedProducers(google.protobuf.message.Message):
+@_typing.final
+class NamedProducers(_message.Message):
     """At most 1,000, ordered by name. The last page is empty."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PRODUCERS_FIELD_NUMBER: builtins.int
-    @property
-    def producers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedProducer]: ...
+    PRODUCERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def producers(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamedProducer]: ...
     def __init__(
         self,
         *,
-        producers: collections.abc.Iterable[global___NamedProducer] | None = ...,
+        producers: _abc.Iterable[Global___NamedProducer] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["producers", b"producers"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["producers", b"producers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NamedProducers = NamedProducers
+Global___NamedProducers: _TypeAlias = NamedProducers  # noqa: Y015
 
-@typing.final
-class NamedProducer(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class NamedProducer(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    id: builtins.int
-    epoch: builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    id: _builtins.int
+    epoch: _builtins.int
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        id: builtins.int = ...,
-        epoch: builtins.int = ...,
+        name: _builtins.str = ...,
+        id: _builtins.int = ...,
+        epoch: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "id", b"id", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "id", b"id", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NamedProducer = NamedProducer
+Global___NamedProducer: _TypeAlias = NamedProducer  # noqa: Y015
 
-@typing.final
-class RestoreTransactionalIdsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreTransactionalIdsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MIRROR_FIELD_NUMBER: builtins.int
-    TRANSACTIONAL_IDS_FIELD_NUMBER: builtins.int
-    mirror: builtins.str
+    MIRROR_FIELD_NUMBER: _builtins.int
+    TRANSACTIONAL_IDS_FIELD_NUMBER: _builtins.int
+    mirror: _builtins.str
     """The mirror that is being promoted."""
-    @property
-    def transactional_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
+    @_builtins.property
+    def transactional_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """See `CutPage.transactional_ids`."""
 
     def __init__(
         self,
         *,
-        mirror: builtins.str = ...,
-        transactional_ids: collections.abc.Iterable[builtins.bytes] | None = ...,
+        mirror: _builtins.str = ...,
+        transactional_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["mirror", b"mirror", "transactional_ids", b"transactional_ids"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mirror", b"mirror", "transactional_ids", b"transactional_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreTransactionalIdsRequest = RestoreTransactionalIdsRequest
+Global___RestoreTransactionalIdsRequest: _TypeAlias = RestoreTransactionalIdsRequest  # noqa: Y015
 
-@typing.final
-class RestoreTransactionalIdsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RestoreTransactionalIdsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreTransactionalIdsResponse = RestoreTransactionalIdsResponse
+Global___RestoreTransactionalIdsResponse: _TypeAlias = RestoreTransactionalIdsResponse  # noqa: Y015

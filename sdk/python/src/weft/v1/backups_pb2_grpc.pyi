@@ -3,429 +3,317 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.backups_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import backups_pb2 as _backups_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class BackupsStub:
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
     these requests.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    ExportPartition: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ExportPartitionRequest,
-        weft.v1.backups_pb2.PartitionExport,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> BackupsAsyncStub: ...
+    ExportPartition: _grpc.UnaryUnaryMultiCallable[_backups_pb2.ExportPartitionRequest, _backups_pb2.PartitionExport]
     """Returns the parts of a partition's state that subscribers cannot read. Requires permission to subscribe."""
-
-    RestoreTopic: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestoreTopicRequest,
-        weft.v1.backups_pb2.RestoreTopicResponse,
-    ]
+    RestoreTopic: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RestoreTopicRequest, _backups_pb2.RestoreTopicResponse]
     """Creates a topic for a restore, with its former ID if the cluster has not used that ID. Requires permission to
     administer the cluster. Fails with TOPIC_EXISTS if the topic exists.
     """
-
-    RestorePartition: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestorePartitionRequest,
-        weft.v1.backups_pb2.RestoreProgress,
-    ]
+    RestorePartition: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RestorePartitionRequest, _backups_pb2.RestoreProgress]
     """Stores batches from a backup with their original offsets and log times. Requires permission to administer the
     cluster. The request is idempotent; send the requests for a partition one at a time, in order. Fails with
     FAILED_PRECONDITION if the partition holds events from another source.
     """
-
-    TakeCut: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.TakeCutRequest,
-        weft.v1.backups_pb2.Cut,
-    ]
+    TakeCut: _grpc.UnaryUnaryMultiCallable[_backups_pb2.TakeCutRequest, _backups_pb2.Cut]
     """The methods below require permission to administer the cluster.
 
     Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
     Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
     """
-
-    ReadCut: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ReadCutRequest,
-        weft.v1.backups_pb2.CutPage,
-    ]
+    ReadCut: _grpc.UnaryUnaryMultiCallable[_backups_pb2.ReadCutRequest, _backups_pb2.CutPage]
     """Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
     it keeps in its leader's memory for one minute.
     """
-
-    HoldRetention: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.HoldRetentionRequest,
-        weft.v1.backups_pb2.HoldRetentionResponse,
-    ]
+    HoldRetention: _grpc.UnaryUnaryMultiCallable[_backups_pb2.HoldRetentionRequest, _backups_pb2.HoldRetentionResponse]
     """Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
     cannot be reached, or whose disk is full, ignores this.
     """
-
-    RestoreHistories: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestoreHistoriesRequest,
-        weft.v1.backups_pb2.RestoreHistoriesResponse,
-    ]
+    RestoreHistories: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RestoreHistoriesRequest, _backups_pb2.RestoreHistoriesResponse]
     """Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
     with FAILED_PRECONDITION if the topic has events.
     """
-
-    ExportTokens: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ExportTokensRequest,
-        weft.v1.backups_pb2.SavedTokens,
-    ]
+    ExportTokens: _grpc.UnaryUnaryMultiCallable[_backups_pb2.ExportTokensRequest, _backups_pb2.SavedTokens]
     """Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones."""
-
-    RestoreTokens: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.SavedTokens,
-        weft.v1.backups_pb2.RestoreTokensResponse,
-    ]
+    RestoreTokens: _grpc.UnaryUnaryMultiCallable[_backups_pb2.SavedTokens, _backups_pb2.RestoreTokensResponse]
     """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
     most 100 of each.
     """
-
-    RecordBackup: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RecordBackupRequest,
-        weft.v1.backups_pb2.RecordBackupResponse,
-    ]
+    RecordBackup: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RecordBackupRequest, _backups_pb2.RecordBackupResponse]
     """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`."""
-
-    RestoreTopics: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestoreTopicsRequest,
-        weft.v1.backups_pb2.RestoreTopicsResponse,
-    ]
+    RestoreTopics: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RestoreTopicsRequest, _backups_pb2.RestoreTopicsResponse]
     """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
     them, it creates none.
     """
-
-    ChangeMirror: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ChangeMirrorRequest,
-        weft.v1.backups_pb2.ChangeMirrorResponse,
-    ]
+    ChangeMirror: _grpc.UnaryUnaryMultiCallable[_backups_pb2.ChangeMirrorRequest, _backups_pb2.ChangeMirrorResponse]
     """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
     PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
     """
-
-    MirrorPartition: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.MirrorPartitionRequest,
-        weft.v1.backups_pb2.RestoreProgress,
-    ]
+    MirrorPartition: _grpc.UnaryUnaryMultiCallable[_backups_pb2.MirrorPartitionRequest, _backups_pb2.RestoreProgress]
     """Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
     PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
     """
-
-    SetWriteMode: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.SetWriteModeRequest,
-        weft.v1.backups_pb2.SetWriteModeResponse,
-    ]
+    SetWriteMode: _grpc.UnaryUnaryMultiCallable[_backups_pb2.SetWriteModeRequest, _backups_pb2.SetWriteModeResponse]
     """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
-
-    ExportProducers: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ExportProducersRequest,
-        weft.v1.backups_pb2.NamedProducers,
-    ]
+    ExportProducers: _grpc.UnaryUnaryMultiCallable[_backups_pb2.ExportProducersRequest, _backups_pb2.NamedProducers]
     """Returns one page of the named producers."""
-
-    RestoreTransactionalIds: grpc.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestoreTransactionalIdsRequest,
-        weft.v1.backups_pb2.RestoreTransactionalIdsResponse,
-    ]
+    RestoreTransactionalIds: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RestoreTransactionalIdsRequest, _backups_pb2.RestoreTransactionalIdsResponse]
     """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
     more recently is kept. Idempotent.
     """
 
-class BackupsAsyncStub:
+@_typing.type_check_only
+class BackupsAsyncStub(BackupsStub):
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
     these requests.
     """
 
-    ExportPartition: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ExportPartitionRequest,
-        weft.v1.backups_pb2.PartitionExport,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    ExportPartition: _aio.UnaryUnaryMultiCallable[_backups_pb2.ExportPartitionRequest, _backups_pb2.PartitionExport]  # type: ignore[assignment]
     """Returns the parts of a partition's state that subscribers cannot read. Requires permission to subscribe."""
-
-    RestoreTopic: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestoreTopicRequest,
-        weft.v1.backups_pb2.RestoreTopicResponse,
-    ]
+    RestoreTopic: _aio.UnaryUnaryMultiCallable[_backups_pb2.RestoreTopicRequest, _backups_pb2.RestoreTopicResponse]  # type: ignore[assignment]
     """Creates a topic for a restore, with its former ID if the cluster has not used that ID. Requires permission to
     administer the cluster. Fails with TOPIC_EXISTS if the topic exists.
     """
-
-    RestorePartition: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestorePartitionRequest,
-        weft.v1.backups_pb2.RestoreProgress,
-    ]
+    RestorePartition: _aio.UnaryUnaryMultiCallable[_backups_pb2.RestorePartitionRequest, _backups_pb2.RestoreProgress]  # type: ignore[assignment]
     """Stores batches from a backup with their original offsets and log times. Requires permission to administer the
     cluster. The request is idempotent; send the requests for a partition one at a time, in order. Fails with
     FAILED_PRECONDITION if the partition holds events from another source.
     """
-
-    TakeCut: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.TakeCutRequest,
-        weft.v1.backups_pb2.Cut,
-    ]
+    TakeCut: _aio.UnaryUnaryMultiCallable[_backups_pb2.TakeCutRequest, _backups_pb2.Cut]  # type: ignore[assignment]
     """The methods below require permission to administer the cluster.
 
     Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
     Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
     """
-
-    ReadCut: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ReadCutRequest,
-        weft.v1.backups_pb2.CutPage,
-    ]
+    ReadCut: _aio.UnaryUnaryMultiCallable[_backups_pb2.ReadCutRequest, _backups_pb2.CutPage]  # type: ignore[assignment]
     """Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
     it keeps in its leader's memory for one minute.
     """
-
-    HoldRetention: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.HoldRetentionRequest,
-        weft.v1.backups_pb2.HoldRetentionResponse,
-    ]
+    HoldRetention: _aio.UnaryUnaryMultiCallable[_backups_pb2.HoldRetentionRequest, _backups_pb2.HoldRetentionResponse]  # type: ignore[assignment]
     """Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
     cannot be reached, or whose disk is full, ignores this.
     """
-
-    RestoreHistories: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestoreHistoriesRequest,
-        weft.v1.backups_pb2.RestoreHistoriesResponse,
-    ]
+    RestoreHistories: _aio.UnaryUnaryMultiCallable[_backups_pb2.RestoreHistoriesRequest, _backups_pb2.RestoreHistoriesResponse]  # type: ignore[assignment]
     """Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
     with FAILED_PRECONDITION if the topic has events.
     """
-
-    ExportTokens: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ExportTokensRequest,
-        weft.v1.backups_pb2.SavedTokens,
-    ]
+    ExportTokens: _aio.UnaryUnaryMultiCallable[_backups_pb2.ExportTokensRequest, _backups_pb2.SavedTokens]  # type: ignore[assignment]
     """Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones."""
-
-    RestoreTokens: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.SavedTokens,
-        weft.v1.backups_pb2.RestoreTokensResponse,
-    ]
+    RestoreTokens: _aio.UnaryUnaryMultiCallable[_backups_pb2.SavedTokens, _backups_pb2.RestoreTokensResponse]  # type: ignore[assignment]
     """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
     most 100 of each.
     """
-
-    RecordBackup: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RecordBackupRequest,
-        weft.v1.backups_pb2.RecordBackupResponse,
-    ]
+    RecordBackup: _aio.UnaryUnaryMultiCallable[_backups_pb2.RecordBackupRequest, _backups_pb2.RecordBackupResponse]  # type: ignore[assignment]
     """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`."""
-
-    RestoreTopics: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestoreTopicsRequest,
-        weft.v1.backups_pb2.RestoreTopicsResponse,
-    ]
+    RestoreTopics: _aio.UnaryUnaryMultiCallable[_backups_pb2.RestoreTopicsRequest, _backups_pb2.RestoreTopicsResponse]  # type: ignore[assignment]
     """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
     them, it creates none.
     """
-
-    ChangeMirror: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ChangeMirrorRequest,
-        weft.v1.backups_pb2.ChangeMirrorResponse,
-    ]
+    ChangeMirror: _aio.UnaryUnaryMultiCallable[_backups_pb2.ChangeMirrorRequest, _backups_pb2.ChangeMirrorResponse]  # type: ignore[assignment]
     """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
     PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
     """
-
-    MirrorPartition: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.MirrorPartitionRequest,
-        weft.v1.backups_pb2.RestoreProgress,
-    ]
+    MirrorPartition: _aio.UnaryUnaryMultiCallable[_backups_pb2.MirrorPartitionRequest, _backups_pb2.RestoreProgress]  # type: ignore[assignment]
     """Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
     PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
     """
-
-    SetWriteMode: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.SetWriteModeRequest,
-        weft.v1.backups_pb2.SetWriteModeResponse,
-    ]
+    SetWriteMode: _aio.UnaryUnaryMultiCallable[_backups_pb2.SetWriteModeRequest, _backups_pb2.SetWriteModeResponse]  # type: ignore[assignment]
     """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
-
-    ExportProducers: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.ExportProducersRequest,
-        weft.v1.backups_pb2.NamedProducers,
-    ]
+    ExportProducers: _aio.UnaryUnaryMultiCallable[_backups_pb2.ExportProducersRequest, _backups_pb2.NamedProducers]  # type: ignore[assignment]
     """Returns one page of the named producers."""
-
-    RestoreTransactionalIds: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.backups_pb2.RestoreTransactionalIdsRequest,
-        weft.v1.backups_pb2.RestoreTransactionalIdsResponse,
-    ]
+    RestoreTransactionalIds: _aio.UnaryUnaryMultiCallable[_backups_pb2.RestoreTransactionalIdsRequest, _backups_pb2.RestoreTransactionalIdsResponse]  # type: ignore[assignment]
     """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
     more recently is kept. Idempotent.
     """
 
-class BackupsServicer(metaclass=abc.ABCMeta):
+class BackupsServicer(metaclass=_abc_1.ABCMeta):
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
     these requests.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ExportPartition(
         self,
-        request: weft.v1.backups_pb2.ExportPartitionRequest,
+        request: _backups_pb2.ExportPartitionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.PartitionExport, collections.abc.Awaitable[weft.v1.backups_pb2.PartitionExport]]:
+    ) -> _typing.Union[_backups_pb2.PartitionExport, _abc.Awaitable[_backups_pb2.PartitionExport]]:
         """Returns the parts of a partition's state that subscribers cannot read. Requires permission to subscribe."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RestoreTopic(
         self,
-        request: weft.v1.backups_pb2.RestoreTopicRequest,
+        request: _backups_pb2.RestoreTopicRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.RestoreTopicResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTopicResponse]]:
+    ) -> _typing.Union[_backups_pb2.RestoreTopicResponse, _abc.Awaitable[_backups_pb2.RestoreTopicResponse]]:
         """Creates a topic for a restore, with its former ID if the cluster has not used that ID. Requires permission to
         administer the cluster. Fails with TOPIC_EXISTS if the topic exists.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RestorePartition(
         self,
-        request: weft.v1.backups_pb2.RestorePartitionRequest,
+        request: _backups_pb2.RestorePartitionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.RestoreProgress, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreProgress]]:
+    ) -> _typing.Union[_backups_pb2.RestoreProgress, _abc.Awaitable[_backups_pb2.RestoreProgress]]:
         """Stores batches from a backup with their original offsets and log times. Requires permission to administer the
         cluster. The request is idempotent; send the requests for a partition one at a time, in order. Fails with
         FAILED_PRECONDITION if the partition holds events from another source.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def TakeCut(
         self,
-        request: weft.v1.backups_pb2.TakeCutRequest,
+        request: _backups_pb2.TakeCutRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.Cut, collections.abc.Awaitable[weft.v1.backups_pb2.Cut]]:
+    ) -> _typing.Union[_backups_pb2.Cut, _abc.Awaitable[_backups_pb2.Cut]]:
         """The methods below require permission to administer the cluster.
 
         Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
         Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ReadCut(
         self,
-        request: weft.v1.backups_pb2.ReadCutRequest,
+        request: _backups_pb2.ReadCutRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.CutPage, collections.abc.Awaitable[weft.v1.backups_pb2.CutPage]]:
+    ) -> _typing.Union[_backups_pb2.CutPage, _abc.Awaitable[_backups_pb2.CutPage]]:
         """Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
         it keeps in its leader's memory for one minute.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def HoldRetention(
         self,
-        request: weft.v1.backups_pb2.HoldRetentionRequest,
+        request: _backups_pb2.HoldRetentionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.HoldRetentionResponse, collections.abc.Awaitable[weft.v1.backups_pb2.HoldRetentionResponse]]:
+    ) -> _typing.Union[_backups_pb2.HoldRetentionResponse, _abc.Awaitable[_backups_pb2.HoldRetentionResponse]]:
         """Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
         cannot be reached, or whose disk is full, ignores this.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RestoreHistories(
         self,
-        request: weft.v1.backups_pb2.RestoreHistoriesRequest,
+        request: _backups_pb2.RestoreHistoriesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.RestoreHistoriesResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreHistoriesResponse]]:
+    ) -> _typing.Union[_backups_pb2.RestoreHistoriesResponse, _abc.Awaitable[_backups_pb2.RestoreHistoriesResponse]]:
         """Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
         with FAILED_PRECONDITION if the topic has events.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ExportTokens(
         self,
-        request: weft.v1.backups_pb2.ExportTokensRequest,
+        request: _backups_pb2.ExportTokensRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.SavedTokens, collections.abc.Awaitable[weft.v1.backups_pb2.SavedTokens]]:
+    ) -> _typing.Union[_backups_pb2.SavedTokens, _abc.Awaitable[_backups_pb2.SavedTokens]]:
         """Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RestoreTokens(
         self,
-        request: weft.v1.backups_pb2.SavedTokens,
+        request: _backups_pb2.SavedTokens,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.RestoreTokensResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTokensResponse]]:
+    ) -> _typing.Union[_backups_pb2.RestoreTokensResponse, _abc.Awaitable[_backups_pb2.RestoreTokensResponse]]:
         """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
         most 100 of each.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RecordBackup(
         self,
-        request: weft.v1.backups_pb2.RecordBackupRequest,
+        request: _backups_pb2.RecordBackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.RecordBackupResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RecordBackupResponse]]:
+    ) -> _typing.Union[_backups_pb2.RecordBackupResponse, _abc.Awaitable[_backups_pb2.RecordBackupResponse]]:
         """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RestoreTopics(
         self,
-        request: weft.v1.backups_pb2.RestoreTopicsRequest,
+        request: _backups_pb2.RestoreTopicsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.RestoreTopicsResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTopicsResponse]]:
+    ) -> _typing.Union[_backups_pb2.RestoreTopicsResponse, _abc.Awaitable[_backups_pb2.RestoreTopicsResponse]]:
         """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
         them, it creates none.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ChangeMirror(
         self,
-        request: weft.v1.backups_pb2.ChangeMirrorRequest,
+        request: _backups_pb2.ChangeMirrorRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.ChangeMirrorResponse, collections.abc.Awaitable[weft.v1.backups_pb2.ChangeMirrorResponse]]:
+    ) -> _typing.Union[_backups_pb2.ChangeMirrorResponse, _abc.Awaitable[_backups_pb2.ChangeMirrorResponse]]:
         """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
         PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def MirrorPartition(
         self,
-        request: weft.v1.backups_pb2.MirrorPartitionRequest,
+        request: _backups_pb2.MirrorPartitionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.RestoreProgress, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreProgress]]:
+    ) -> _typing.Union[_backups_pb2.RestoreProgress, _abc.Awaitable[_backups_pb2.RestoreProgress]]:
         """Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
         PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetWriteMode(
         self,
-        request: weft.v1.backups_pb2.SetWriteModeRequest,
+        request: _backups_pb2.SetWriteModeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.SetWriteModeResponse, collections.abc.Awaitable[weft.v1.backups_pb2.SetWriteModeResponse]]:
+    ) -> _typing.Union[_backups_pb2.SetWriteModeResponse, _abc.Awaitable[_backups_pb2.SetWriteModeResponse]]:
         """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ExportProducers(
         self,
-        request: weft.v1.backups_pb2.ExportProducersRequest,
+        request: _backups_pb2.ExportProducersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.NamedProducers, collections.abc.Awaitable[weft.v1.backups_pb2.NamedProducers]]:
+    ) -> _typing.Union[_backups_pb2.NamedProducers, _abc.Awaitable[_backups_pb2.NamedProducers]]:
         """Returns one page of the named producers."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RestoreTransactionalIds(
         self,
-        request: weft.v1.backups_pb2.RestoreTransactionalIdsRequest,
+        request: _backups_pb2.RestoreTransactionalIdsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.backups_pb2.RestoreTransactionalIdsResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTransactionalIdsResponse]]:
+    ) -> _typing.Union[_backups_pb2.RestoreTransactionalIdsResponse, _abc.Awaitable[_backups_pb2.RestoreTransactionalIdsResponse]]:
         """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
         more recently is kept. Idempotent.
         """
 
-def add_BackupsServicer_to_server(servicer: BackupsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_BackupsServicer_to_server(servicer: BackupsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

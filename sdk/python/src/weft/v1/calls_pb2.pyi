@@ -3,29 +3,29 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from weft.v1 import errors_pb2 as _errors_pb2
+import builtins as _builtins
 import sys
-import typing
-import weft.v1.errors_pb2
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _CallState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _CallStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_CallState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _CallStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CallState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     CALL_STATE_UNSPECIFIED: _CallState.ValueType  # 0
     CALL_STATE_QUEUED: _CallState.ValueType  # 1
     """The call waits for an instance, or for earlier calls with its key."""
@@ -64,55 +64,59 @@ CALL_STATE_CANCELLED: CallState.ValueType  # 6
 """The call was cancelled, and did not run."""
 CALL_STATE_EXPIRED: CallState.ValueType  # 7
 """The call waited longer than the queue's time to live, and did not run."""
-global___CallState = CallState
+Global___CallState: _TypeAlias = CallState  # noqa: Y015
 
-@typing.final
-class SubmitCallRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SubmitCallRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class HeadersEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class HeadersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    METHOD_FIELD_NUMBER: builtins.int
-    PATH_FIELD_NUMBER: builtins.int
-    HEADERS_FIELD_NUMBER: builtins.int
-    BODY_FIELD_NUMBER: builtins.int
-    IDEMPOTENCY_KEY_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    BODY_FIELD_NUMBER: _builtins.int
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The name that clients call: "shop.Cart", "thrift:Cart" or "http:shop"."""
-    namespace: builtins.str
-    method: builtins.str
+    namespace: _builtins.str
+    method: _builtins.str
     """A gRPC or Thrift method such as "Add", or an HTTP method such as "POST"."""
-    path: builtins.str
+    path: _builtins.str
     """HTTP services only: the path and query, such as "/shop/cart?id=7". It must match one of the service's routes."""
-    body: builtins.bytes
+    body: _builtins.bytes
     """At most 1 MiB. For gRPC, the encoded request message, without a length prefix. For Thrift, the method's argument
     struct in the binary protocol, without a message header. For HTTP, the request body.
     """
-    idempotency_key: builtins.str
+    idempotency_key: _builtins.str
     """Identifies the call among those of this caller: 1 to 255 printable ASCII characters. If empty, the node generates a
     key, and a retry of this request can queue the call twice.
     """
-    key: builtins.str
+    key: _builtins.str
     """The call's `weft-key`. Calls to a service with the same key run one at a time, in the order of their submission."""
-    @property
-    def headers(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Headers or gRPC metadata for the instance. The value of a gRPC name that ends with "-bin" is base64. Weft's own
         options `weft-timeout` (a duration such as "30s") and `weft-idempotent` apply in every protocol.
         """
@@ -120,248 +124,286 @@ class SubmitCallRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        method: builtins.str = ...,
-        path: builtins.str = ...,
-        headers: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        body: builtins.bytes = ...,
-        idempotency_key: builtins.str = ...,
-        key: builtins.str = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        method: _builtins.str = ...,
+        path: _builtins.str = ...,
+        headers: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        body: _builtins.bytes = ...,
+        idempotency_key: _builtins.str = ...,
+        key: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["body", b"body", "headers", b"headers", "idempotency_key", b"idempotency_key", "key", b"key", "method", b"method", "namespace", b"namespace", "path", b"path", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "headers", b"headers", "idempotency_key", b"idempotency_key", "key", b"key", "method", b"method", "namespace", b"namespace", "path", b"path", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SubmitCallRequest = SubmitCallRequest
+Global___SubmitCallRequest: _TypeAlias = SubmitCallRequest  # noqa: Y015
 
-@typing.final
-class GetCallRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class GetCallRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    WAIT_MS_FIELD_NUMBER: builtins.int
-    id: builtins.str
-    wait_ms: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    WAIT_MS_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    wait_ms: _builtins.int
     """How long to wait for the call to end, in milliseconds: at most 60,000. The call is then returned in whatever state
     it has. 0, the default, does not wait.
     """
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        wait_ms: builtins.int = ...,
+        id: _builtins.str = ...,
+        wait_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "wait_ms", b"wait_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "wait_ms", b"wait_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetCallRequest = GetCallRequest
+Global___GetCallRequest: _TypeAlias = GetCallRequest  # noqa: Y015
 
-@typing.final
-class CancelCallRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CancelCallRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CancelCallRequest = CancelCallRequest
+Global___CancelCallRequest: _TypeAlias = CancelCallRequest  # noqa: Y015
 
-@typing.final
-class ListFailedCallsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListFailedCallsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    service: builtins.str
-    namespace: builtins.str
-    page_token: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    namespace: _builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response, or empty for the first page."""
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        page_token: builtins.str = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_token", b"page_token", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page_token", b"page_token", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListFailedCallsRequest = ListFailedCallsRequest
+Global___ListFailedCallsRequest: _TypeAlias = ListFailedCallsRequest  # noqa: Y015
 
-@typing.final
-class ListFailedCallsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListFailedCallsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CALLS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    CALLS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    @property
-    def calls(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FailedCall]:
+    @_builtins.property
+    def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___FailedCall]:
         """A page can be empty although more follow."""
 
     def __init__(
         self,
         *,
-        calls: collections.abc.Iterable[global___FailedCall] | None = ...,
-        next_page_token: builtins.str = ...,
+        calls: _abc.Iterable[Global___FailedCall] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["calls", b"calls", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListFailedCallsResponse = ListFailedCallsResponse
+Global___ListFailedCallsResponse: _TypeAlias = ListFailedCallsResponse  # noqa: Y015
 
-@typing.final
-class FailedCall(google.protobuf.message.Message):
+@_typing.final
+class FailedCall(_message.Message):
     """A queued call in the state FAILED, EXPIRED or OUTCOME_UNKNOWN."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CALL_FIELD_NUMBER: builtins.int
-    PRINCIPAL_FIELD_NUMBER: builtins.int
-    PATH_FIELD_NUMBER: builtins.int
-    IDEMPOTENCY_KEY_FIELD_NUMBER: builtins.int
-    principal: builtins.str
+    CALL_FIELD_NUMBER: _builtins.int
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _builtins.int
+    principal: _builtins.str
     """The principal that submitted the call."""
-    path: builtins.str
+    path: _builtins.str
     """HTTP services only: the path, without its query."""
-    idempotency_key: builtins.str
+    idempotency_key: _builtins.str
     """The key that the instance has received. Empty if the request was not kept, so that the call cannot be redriven."""
-    @property
-    def call(self) -> global___QueuedCall:
+    @_builtins.property
+    def call(self) -> Global___QueuedCall:
         """Without its response."""
 
     def __init__(
         self,
         *,
-        call: global___QueuedCall | None = ...,
-        principal: builtins.str = ...,
-        path: builtins.str = ...,
-        idempotency_key: builtins.str = ...,
+        call: Global___QueuedCall | None = ...,
+        principal: _builtins.str = ...,
+        path: _builtins.str = ...,
+        idempotency_key: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["call", b"call"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["call", b"call", "idempotency_key", b"idempotency_key", "path", b"path", "principal", b"principal"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["call", b"call"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "idempotency_key", b"idempotency_key", "path", b"path", "principal", b"principal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FailedCall = FailedCall
+Global___FailedCall: _TypeAlias = FailedCall  # noqa: Y015
 
-@typing.final
-class RedriveCallRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RedriveCallRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
-    request_id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    request_id: _builtins.int
     """Makes this request safe to retry: a call is not queued again for the `request_id` of its last redrive. 0 means none."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        request_id: builtins.int = ...,
+        id: _builtins.str = ...,
+        request_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RedriveCallRequest = RedriveCallRequest
+Global___RedriveCallRequest: _TypeAlias = RedriveCallRequest  # noqa: Y015
 
-@typing.final
-class QueuedCall(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class QueuedCall(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    METHOD_FIELD_NUMBER: builtins.int
-    SUBMITTED_MS_FIELD_NUMBER: builtins.int
-    ENDED_MS_FIELD_NUMBER: builtins.int
-    RESPONSE_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    SUBMITTED_MS_FIELD_NUMBER: _builtins.int
+    ENDED_MS_FIELD_NUMBER: _builtins.int
+    RESPONSE_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """An opaque ID that is safe to use in a URL. It includes the namespace."""
-    state: global___CallState.ValueType
-    service: builtins.str
-    namespace: builtins.str
-    method: builtins.str
-    submitted_ms: builtins.int
+    state: Global___CallState.ValueType
+    service: _builtins.str
+    namespace: _builtins.str
+    method: _builtins.str
+    submitted_ms: _builtins.int
     """When the call was first submitted or last redriven, as Unix time in milliseconds."""
-    ended_ms: builtins.int
+    ended_ms: _builtins.int
     """When the call reached its final state, as Unix time in milliseconds; otherwise 0."""
-    @property
-    def response(self) -> global___CallResponse:
+    @_builtins.property
+    def response(self) -> Global___CallResponse:
         """Present with COMPLETED, and with FAILED if the instance rejected the credentials."""
 
-    @property
-    def error(self) -> weft.v1.errors_pb2.Error:
+    @_builtins.property
+    def error(self) -> _errors_pb2.Error:
         """Present in all final states but COMPLETED."""
 
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        state: global___CallState.ValueType = ...,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        method: builtins.str = ...,
-        submitted_ms: builtins.int = ...,
-        ended_ms: builtins.int = ...,
-        response: global___CallResponse | None = ...,
-        error: weft.v1.errors_pb2.Error | None = ...,
+        id: _builtins.str = ...,
+        state: Global___CallState.ValueType = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        method: _builtins.str = ...,
+        submitted_ms: _builtins.int = ...,
+        ended_ms: _builtins.int = ...,
+        response: Global___CallResponse | None = ...,
+        error: _errors_pb2.Error | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["error", b"error", "response", b"response"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ended_ms", b"ended_ms", "error", b"error", "id", b"id", "method", b"method", "namespace", b"namespace", "response", b"response", "service", b"service", "state", b"state", "submitted_ms", b"submitted_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "response", b"response"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_ms", b"ended_ms", "error", b"error", "id", b"id", "method", b"method", "namespace", b"namespace", "response", b"response", "service", b"service", "state", b"state", "submitted_ms", b"submitted_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___QueuedCall = QueuedCall
+Global___QueuedCall: _TypeAlias = QueuedCall  # noqa: Y015
 
-@typing.final
-class CallResponse(google.protobuf.message.Message):
+@_typing.final
+class CallResponse(_message.Message):
     """The response of an instance to a queued call."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class HeadersEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class HeadersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    STATUS_FIELD_NUMBER: builtins.int
-    MESSAGE_FIELD_NUMBER: builtins.int
-    HEADERS_FIELD_NUMBER: builtins.int
-    BODY_FIELD_NUMBER: builtins.int
-    status: builtins.int
+    STATUS_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    BODY_FIELD_NUMBER: _builtins.int
+    status: _builtins.int
     """For gRPC, the status code, where 0 is OK. For HTTP, the status, such as 200. For Thrift, the message type: 2 for a
     reply, 3 for a TApplicationException, or 4 for a oneway call.
     """
-    message: builtins.str
+    message: _builtins.str
     """For gRPC, the status message."""
-    body: builtins.bytes
+    body: _builtins.bytes
     """For gRPC, the encoded response message, without a length prefix. For Thrift, the result struct or the exception in
     the binary protocol. For HTTP, the response body.
     """
-    @property
-    def headers(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The headers and trailers, with names in lower case. The values of a repeated name are joined by ", "."""
 
     def __init__(
         self,
         *,
-        status: builtins.int = ...,
-        message: builtins.str = ...,
-        headers: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        body: builtins.bytes = ...,
+        status: _builtins.int = ...,
+        message: _builtins.str = ...,
+        headers: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        body: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["body", b"body", "headers", b"headers", "message", b"message", "status", b"status"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "headers", b"headers", "message", b"message", "status", b"status"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CallResponse = CallResponse
+Global___CallResponse: _TypeAlias = CallResponse  # noqa: Y015

@@ -3,164 +3,140 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.calls_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import calls_pb2 as _calls_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class CallsStub:
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
     these requests. They require a service whose policy has `durable` set.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    SubmitCall: grpc.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.SubmitCallRequest,
-        weft.v1.calls_pb2.QueuedCall,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> CallsAsyncStub: ...
+    SubmitCall: _grpc.UnaryUnaryMultiCallable[_calls_pb2.SubmitCallRequest, _calls_pb2.QueuedCall]
     """Stores a call and returns its ID. With the same `idempotency_key` and request, returns the existing call in its
     current state, so the request is safe to retry. Fails with FAILED_PRECONDITION if the method has no queue.
     """
-
-    GetCall: grpc.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.GetCallRequest,
-        weft.v1.calls_pb2.QueuedCall,
-    ]
+    GetCall: _grpc.UnaryUnaryMultiCallable[_calls_pb2.GetCallRequest, _calls_pb2.QueuedCall]
     """Returns a queued call, with its response once it has one. Fails with NOT_FOUND if another principal submitted it,
     or if it ended longer ago than the idempotency window.
     """
-
-    CancelCall: grpc.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.CancelCallRequest,
-        weft.v1.calls_pb2.QueuedCall,
-    ]
+    CancelCall: _grpc.UnaryUnaryMultiCallable[_calls_pb2.CancelCallRequest, _calls_pb2.QueuedCall]
     """Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
     FAILED_PRECONDITION if the call has started or expired.
     """
-
-    ListFailedCalls: grpc.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.ListFailedCallsRequest,
-        weft.v1.calls_pb2.ListFailedCallsResponse,
-    ]
+    ListFailedCalls: _grpc.UnaryUnaryMultiCallable[_calls_pb2.ListFailedCallsRequest, _calls_pb2.ListFailedCallsResponse]
     """Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
     administrators.
     """
-
-    RedriveCall: grpc.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.RedriveCallRequest,
-        weft.v1.calls_pb2.QueuedCall,
-    ]
+    RedriveCall: _grpc.UnaryUnaryMultiCallable[_calls_pb2.RedriveCallRequest, _calls_pb2.QueuedCall]
     """Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
     Only for cluster administrators.
     """
 
-class CallsAsyncStub:
+@_typing.type_check_only
+class CallsAsyncStub(CallsStub):
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
     these requests. They require a service whose policy has `durable` set.
     """
 
-    SubmitCall: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.SubmitCallRequest,
-        weft.v1.calls_pb2.QueuedCall,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    SubmitCall: _aio.UnaryUnaryMultiCallable[_calls_pb2.SubmitCallRequest, _calls_pb2.QueuedCall]  # type: ignore[assignment]
     """Stores a call and returns its ID. With the same `idempotency_key` and request, returns the existing call in its
     current state, so the request is safe to retry. Fails with FAILED_PRECONDITION if the method has no queue.
     """
-
-    GetCall: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.GetCallRequest,
-        weft.v1.calls_pb2.QueuedCall,
-    ]
+    GetCall: _aio.UnaryUnaryMultiCallable[_calls_pb2.GetCallRequest, _calls_pb2.QueuedCall]  # type: ignore[assignment]
     """Returns a queued call, with its response once it has one. Fails with NOT_FOUND if another principal submitted it,
     or if it ended longer ago than the idempotency window.
     """
-
-    CancelCall: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.CancelCallRequest,
-        weft.v1.calls_pb2.QueuedCall,
-    ]
+    CancelCall: _aio.UnaryUnaryMultiCallable[_calls_pb2.CancelCallRequest, _calls_pb2.QueuedCall]  # type: ignore[assignment]
     """Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
     FAILED_PRECONDITION if the call has started or expired.
     """
-
-    ListFailedCalls: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.ListFailedCallsRequest,
-        weft.v1.calls_pb2.ListFailedCallsResponse,
-    ]
+    ListFailedCalls: _aio.UnaryUnaryMultiCallable[_calls_pb2.ListFailedCallsRequest, _calls_pb2.ListFailedCallsResponse]  # type: ignore[assignment]
     """Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
     administrators.
     """
-
-    RedriveCall: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.calls_pb2.RedriveCallRequest,
-        weft.v1.calls_pb2.QueuedCall,
-    ]
+    RedriveCall: _aio.UnaryUnaryMultiCallable[_calls_pb2.RedriveCallRequest, _calls_pb2.QueuedCall]  # type: ignore[assignment]
     """Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
     Only for cluster administrators.
     """
 
-class CallsServicer(metaclass=abc.ABCMeta):
+class CallsServicer(metaclass=_abc_1.ABCMeta):
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
     these requests. They require a service whose policy has `durable` set.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SubmitCall(
         self,
-        request: weft.v1.calls_pb2.SubmitCallRequest,
+        request: _calls_pb2.SubmitCallRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.calls_pb2.QueuedCall, collections.abc.Awaitable[weft.v1.calls_pb2.QueuedCall]]:
+    ) -> _typing.Union[_calls_pb2.QueuedCall, _abc.Awaitable[_calls_pb2.QueuedCall]]:
         """Stores a call and returns its ID. With the same `idempotency_key` and request, returns the existing call in its
         current state, so the request is safe to retry. Fails with FAILED_PRECONDITION if the method has no queue.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetCall(
         self,
-        request: weft.v1.calls_pb2.GetCallRequest,
+        request: _calls_pb2.GetCallRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.calls_pb2.QueuedCall, collections.abc.Awaitable[weft.v1.calls_pb2.QueuedCall]]:
+    ) -> _typing.Union[_calls_pb2.QueuedCall, _abc.Awaitable[_calls_pb2.QueuedCall]]:
         """Returns a queued call, with its response once it has one. Fails with NOT_FOUND if another principal submitted it,
         or if it ended longer ago than the idempotency window.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CancelCall(
         self,
-        request: weft.v1.calls_pb2.CancelCallRequest,
+        request: _calls_pb2.CancelCallRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.calls_pb2.QueuedCall, collections.abc.Awaitable[weft.v1.calls_pb2.QueuedCall]]:
+    ) -> _typing.Union[_calls_pb2.QueuedCall, _abc.Awaitable[_calls_pb2.QueuedCall]]:
         """Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
         FAILED_PRECONDITION if the call has started or expired.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListFailedCalls(
         self,
-        request: weft.v1.calls_pb2.ListFailedCallsRequest,
+        request: _calls_pb2.ListFailedCallsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.calls_pb2.ListFailedCallsResponse, collections.abc.Awaitable[weft.v1.calls_pb2.ListFailedCallsResponse]]:
+    ) -> _typing.Union[_calls_pb2.ListFailedCallsResponse, _abc.Awaitable[_calls_pb2.ListFailedCallsResponse]]:
         """Lists the queued calls of a service that have failed or expired, or whose outcome is unknown. Only for cluster
         administrators.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RedriveCall(
         self,
-        request: weft.v1.calls_pb2.RedriveCallRequest,
+        request: _calls_pb2.RedriveCallRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.calls_pb2.QueuedCall, collections.abc.Awaitable[weft.v1.calls_pb2.QueuedCall]]:
+    ) -> _typing.Union[_calls_pb2.QueuedCall, _abc.Awaitable[_calls_pb2.QueuedCall]]:
         """Queues a failed, expired or unknown call again under its ID. A call whose outcome is unknown may then run twice.
         Only for cluster administrators.
         """
 
-def add_CallsServicer_to_server(servicer: CallsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_CallsServicer_to_server(servicer: CallsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

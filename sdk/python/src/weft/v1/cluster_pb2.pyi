@@ -3,28 +3,28 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _MemberState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _MemberStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MemberState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _MemberStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MemberState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MEMBER_STATE_UNSPECIFIED: _MemberState.ValueType  # 0
     MEMBER_STATE_ALIVE: _MemberState.ValueType  # 1
     MEMBER_STATE_SUSPECT: _MemberState.ValueType  # 2
@@ -42,14 +42,14 @@ MEMBER_STATE_SUSPECT: MemberState.ValueType  # 2
 MEMBER_STATE_DOWN: MemberState.ValueType  # 3
 """The member is unresponsive and has been confirmed down."""
 MEMBER_STATE_LEFT: MemberState.ValueType  # 4
-global___MemberState = MemberState
+Global___MemberState: _TypeAlias = MemberState  # noqa: Y015
 
 class _WriteMode:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _WriteModeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_WriteMode.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _WriteModeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WriteMode.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     WRITE_MODE_UNSPECIFIED: _WriteMode.ValueType  # 0
     """No restrictions."""
     WRITE_MODE_DRAINING: _WriteMode.ValueType  # 1
@@ -72,14 +72,14 @@ WRITE_MODE_READ_ONLY: WriteMode.ValueType  # 2
 """Publishes are rejected, and timers wait. Acks, their outputs and Kafka's commits are accepted."""
 WRITE_MODE_SEALED: WriteMode.ValueType  # 3
 """Acks, commits and changes to topics, groups, schemas and schedules are rejected."""
-global___WriteMode = WriteMode
+Global___WriteMode: _TypeAlias = WriteMode  # noqa: Y015
 
 class _MirrorTopicState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _MirrorTopicStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MirrorTopicState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _MirrorTopicStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MirrorTopicState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MIRROR_TOPIC_STATE_UNSPECIFIED: _MirrorTopicState.ValueType  # 0
     MIRROR_TOPIC_STATE_FAILING: _MirrorTopicState.ValueType  # 1
     """The topic needs an operator."""
@@ -106,14 +106,14 @@ MIRROR_TOPIC_STATE_COPYING: MirrorTopicState.ValueType  # 4
 """The topic's backlog takes more than one round."""
 MIRROR_TOPIC_STATE_DELETED: MirrorTopicState.ValueType  # 5
 """The source no longer has the topic. This does not make a cut partial."""
-global___MirrorTopicState = MirrorTopicState
+Global___MirrorTopicState: _TypeAlias = MirrorTopicState  # noqa: Y015
 
 class _MirrorFence:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _MirrorFenceEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MirrorFence.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _MirrorFenceEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MirrorFence.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MIRROR_FENCE_UNSPECIFIED: _MirrorFence.ValueType  # 0
     """The promotion leaves the source alone."""
     MIRROR_FENCE_PENDING: _MirrorFence.ValueType  # 1
@@ -130,14 +130,14 @@ MIRROR_FENCE_PENDING: MirrorFence.ValueType  # 1
 """The mirror's process has not reached the source yet."""
 MIRROR_FENCE_DONE: MirrorFence.ValueType  # 2
 """All shards of the source have stopped accepting writes."""
-global___MirrorFence = MirrorFence
+Global___MirrorFence: _TypeAlias = MirrorFence  # noqa: Y015
 
 class _MirrorPhase:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _MirrorPhaseEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MirrorPhase.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _MirrorPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MirrorPhase.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MIRROR_PHASE_UNSPECIFIED: _MirrorPhase.ValueType  # 0
     MIRROR_PHASE_FOLLOWING: _MirrorPhase.ValueType  # 1
     MIRROR_PHASE_SWITCHING: _MirrorPhase.ValueType  # 2
@@ -157,14 +157,14 @@ MIRROR_PHASE_PROMOTING: MirrorPhase.ValueType  # 3
 """Groups, timers and services are being restored."""
 MIRROR_PHASE_PROMOTED: MirrorPhase.ValueType  # 4
 """The topics are writable."""
-global___MirrorPhase = MirrorPhase
+Global___MirrorPhase: _TypeAlias = MirrorPhase  # noqa: Y015
 
 class _MirrorPromotion:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _MirrorPromotionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MirrorPromotion.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _MirrorPromotionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MirrorPromotion.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     MIRROR_PROMOTION_UNSPECIFIED: _MirrorPromotion.ValueType  # 0
     MIRROR_PROMOTION_PLANNED: _MirrorPromotion.ValueType  # 1
     """The source has stopped, and the last checkpoint has everything."""
@@ -186,14 +186,14 @@ MIRROR_PROMOTION_ALL_EVENTS: MirrorPromotion.ValueType  # 3
 """Events after the last checkpoint are kept."""
 MIRROR_PROMOTION_PARTIAL_CUT: MirrorPromotion.ValueType  # 4
 """The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT."""
-global___MirrorPromotion = MirrorPromotion
+Global___MirrorPromotion: _TypeAlias = MirrorPromotion  # noqa: Y015
 
 class _OnRedirect:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _OnRedirectEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_OnRedirect.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _OnRedirectEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OnRedirect.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ON_REDIRECT_UNSPECIFIED: _OnRedirect.ValueType  # 0
     """The stream lists no members, and ends after a second, so that the client resolves its seeds again."""
     ON_REDIRECT_FOLLOW: _OnRedirect.ValueType  # 1
@@ -210,1236 +210,1424 @@ ON_REDIRECT_FOLLOW: OnRedirect.ValueType  # 1
 """The request fails with NOT_READY. The trailer `weft-redirect` has the other cluster's addresses, separated by commas."""
 ON_REDIRECT_STAY: OnRedirect.ValueType  # 2
 """The redirect is ignored, as administrative tools need."""
-global___OnRedirect = OnRedirect
+Global___OnRedirect: _TypeAlias = OnRedirect  # noqa: Y015
 
-@typing.final
-class Member(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Member(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    ZONE_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    GENERATION_FIELD_NUMBER: builtins.int
-    CLIENT_ADDRESS_FIELD_NUMBER: builtins.int
-    PEER_ADDRESS_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    VOTER_FIELD_NUMBER: builtins.int
-    SHARDS_OWNED_FIELD_NUMBER: builtins.int
-    REPLICAS_FIELD_NUMBER: builtins.int
-    DISK_FULL_FIELD_NUMBER: builtins.int
-    DRAINING_FIELD_NUMBER: builtins.int
-    SUCCESSOR_FIELD_NUMBER: builtins.int
-    INSTANCES_FIELD_NUMBER: builtins.int
-    FEATURE_LEVEL_MAX_FIELD_NUMBER: builtins.int
-    EDGE_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    CLIENT_ADDRESS_FIELD_NUMBER: _builtins.int
+    PEER_ADDRESS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    VOTER_FIELD_NUMBER: _builtins.int
+    SHARDS_OWNED_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    DISK_FULL_FIELD_NUMBER: _builtins.int
+    DRAINING_FIELD_NUMBER: _builtins.int
+    SUCCESSOR_FIELD_NUMBER: _builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_MAX_FIELD_NUMBER: _builtins.int
+    EDGE_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The store ID: a random number that identifies the node's data directory."""
-    name: builtins.str
-    zone: builtins.str
-    state: global___MemberState.ValueType
-    generation: builtins.int
+    name: _builtins.str
+    zone: _builtins.str
+    state: Global___MemberState.ValueType
+    generation: _builtins.int
     """Increases each time the node starts."""
-    client_address: builtins.str
+    client_address: _builtins.str
     """Address for client connections, as host:port."""
-    peer_address: builtins.str
+    peer_address: _builtins.str
     """Address for peer connections, as host:port."""
-    version: builtins.str
-    voter: builtins.bool
+    version: _builtins.str
+    voter: _builtins.bool
     """Whether the node is a voter in the registry."""
-    shards_owned: builtins.int
-    replicas: builtins.int
-    disk_full: builtins.bool
+    shards_owned: _builtins.int
+    replicas: _builtins.int
+    disk_full: _builtins.bool
     """The node's disk is nearly full. It rejects publishes, and its leaderships move to members with free space."""
-    draining: builtins.bool
+    draining: _builtins.bool
     """The node is draining: everything it holds moves to other nodes, and it is assigned nothing new."""
-    successor: builtins.str
+    successor: _builtins.str
     """Name of the node that replaces this one. Nothing moves until the successor has joined."""
-    instances: builtins.int
+    instances: _builtins.int
     """Number of service instances whose home is this node."""
-    feature_level_max: builtins.int
+    feature_level_max: _builtins.int
     """The highest feature level that the node's version supports."""
-    edge: builtins.bool
+    edge: _builtins.bool
     """Whether this is an edge node, which serves clients and instances but holds no replicas."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        name: builtins.str = ...,
-        zone: builtins.str = ...,
-        state: global___MemberState.ValueType = ...,
-        generation: builtins.int = ...,
-        client_address: builtins.str = ...,
-        peer_address: builtins.str = ...,
-        version: builtins.str = ...,
-        voter: builtins.bool = ...,
-        shards_owned: builtins.int = ...,
-        replicas: builtins.int = ...,
-        disk_full: builtins.bool = ...,
-        draining: builtins.bool = ...,
-        successor: builtins.str = ...,
-        instances: builtins.int = ...,
-        feature_level_max: builtins.int = ...,
-        edge: builtins.bool = ...,
+        id: _builtins.int = ...,
+        name: _builtins.str = ...,
+        zone: _builtins.str = ...,
+        state: Global___MemberState.ValueType = ...,
+        generation: _builtins.int = ...,
+        client_address: _builtins.str = ...,
+        peer_address: _builtins.str = ...,
+        version: _builtins.str = ...,
+        voter: _builtins.bool = ...,
+        shards_owned: _builtins.int = ...,
+        replicas: _builtins.int = ...,
+        disk_full: _builtins.bool = ...,
+        draining: _builtins.bool = ...,
+        successor: _builtins.str = ...,
+        instances: _builtins.int = ...,
+        feature_level_max: _builtins.int = ...,
+        edge: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["client_address", b"client_address", "disk_full", b"disk_full", "draining", b"draining", "edge", b"edge", "feature_level_max", b"feature_level_max", "generation", b"generation", "id", b"id", "instances", b"instances", "name", b"name", "peer_address", b"peer_address", "replicas", b"replicas", "shards_owned", b"shards_owned", "state", b"state", "successor", b"successor", "version", b"version", "voter", b"voter", "zone", b"zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_address", b"client_address", "disk_full", b"disk_full", "draining", b"draining", "edge", b"edge", "feature_level_max", b"feature_level_max", "generation", b"generation", "id", b"id", "instances", b"instances", "name", b"name", "peer_address", b"peer_address", "replicas", b"replicas", "shards_owned", b"shards_owned", "state", b"state", "successor", b"successor", "version", b"version", "voter", b"voter", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Member = Member
+Global___Member: _TypeAlias = Member  # noqa: Y015
 
-@typing.final
-class ListMembersRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListMembersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListMembersRequest = ListMembersRequest
+Global___ListMembersRequest: _TypeAlias = ListMembersRequest  # noqa: Y015
 
-@typing.final
-class ListMembersResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListMembersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBERS_FIELD_NUMBER: builtins.int
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Member]: ...
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     def __init__(
         self,
         *,
-        members: collections.abc.Iterable[global___Member] | None = ...,
+        members: _abc.Iterable[Global___Member] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["members", b"members"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["members", b"members"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListMembersResponse = ListMembersResponse
+Global___ListMembersResponse: _TypeAlias = ListMembersResponse  # noqa: Y015
 
-@typing.final
-class GetStatusRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class GetStatusRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetStatusRequest = GetStatusRequest
+Global___GetStatusRequest: _TypeAlias = GetStatusRequest  # noqa: Y015
 
-@typing.final
-class ClusterStatus(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ClusterStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    MEMBERS_ALIVE_FIELD_NUMBER: builtins.int
-    MEMBERS_TOTAL_FIELD_NUMBER: builtins.int
-    REGISTRY_LEADER_FIELD_NUMBER: builtins.int
-    REGISTRY_INDEX_FIELD_NUMBER: builtins.int
-    SHARDS_TOTAL_FIELD_NUMBER: builtins.int
-    SHARDS_OWNED_FIELD_NUMBER: builtins.int
-    SHARDS_UNDERREPLICATED_FIELD_NUMBER: builtins.int
-    TOPICS_FIELD_NUMBER: builtins.int
-    FEATURE_LEVEL_FIELD_NUMBER: builtins.int
-    HEALTHY_FIELD_NUMBER: builtins.int
-    PROBLEMS_FIELD_NUMBER: builtins.int
-    REGISTRY_VOTERS_FIELD_NUMBER: builtins.int
-    REGISTRY_FAILURES_MAX_FIELD_NUMBER: builtins.int
-    SHARDS_FAILURES_MAX_FIELD_NUMBER: builtins.int
-    REPLICAS_BEHIND_FIELD_NUMBER: builtins.int
-    LIMITS_REACHED_FIELD_NUMBER: builtins.int
-    BLOCKED_QUEUES_FIELD_NUMBER: builtins.int
-    MOVES_FIELD_NUMBER: builtins.int
-    PLACEMENT_FIELD_NUMBER: builtins.int
-    WARNINGS_FIELD_NUMBER: builtins.int
-    SHARDS_ZONE_DEPENDENT_FIELD_NUMBER: builtins.int
-    LAST_BACKUP_MS_FIELD_NUMBER: builtins.int
-    AUDIT_TOPIC_FIELD_NUMBER: builtins.int
-    MIRRORS_FIELD_NUMBER: builtins.int
-    WRITE_MODE_FIELD_NUMBER: builtins.int
-    REDIRECT_FIELD_NUMBER: builtins.int
-    cluster_id: builtins.int
-    node: builtins.str
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    MEMBERS_ALIVE_FIELD_NUMBER: _builtins.int
+    MEMBERS_TOTAL_FIELD_NUMBER: _builtins.int
+    REGISTRY_LEADER_FIELD_NUMBER: _builtins.int
+    REGISTRY_INDEX_FIELD_NUMBER: _builtins.int
+    SHARDS_TOTAL_FIELD_NUMBER: _builtins.int
+    SHARDS_OWNED_FIELD_NUMBER: _builtins.int
+    SHARDS_UNDERREPLICATED_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    HEALTHY_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    REGISTRY_VOTERS_FIELD_NUMBER: _builtins.int
+    REGISTRY_FAILURES_MAX_FIELD_NUMBER: _builtins.int
+    SHARDS_FAILURES_MAX_FIELD_NUMBER: _builtins.int
+    REPLICAS_BEHIND_FIELD_NUMBER: _builtins.int
+    LIMITS_REACHED_FIELD_NUMBER: _builtins.int
+    BLOCKED_QUEUES_FIELD_NUMBER: _builtins.int
+    MOVES_FIELD_NUMBER: _builtins.int
+    PLACEMENT_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    SHARDS_ZONE_DEPENDENT_FIELD_NUMBER: _builtins.int
+    LAST_BACKUP_MS_FIELD_NUMBER: _builtins.int
+    AUDIT_TOPIC_FIELD_NUMBER: _builtins.int
+    MIRRORS_FIELD_NUMBER: _builtins.int
+    WRITE_MODE_FIELD_NUMBER: _builtins.int
+    REDIRECT_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.int
+    node: _builtins.str
     """Name of the responding node."""
-    members_alive: builtins.int
-    members_total: builtins.int
-    registry_leader: builtins.str
+    members_alive: _builtins.int
+    members_total: _builtins.int
+    registry_leader: _builtins.str
     """Name of the registry's leader; empty if there is none."""
-    registry_index: builtins.int
-    shards_total: builtins.int
-    shards_owned: builtins.int
-    shards_underreplicated: builtins.int
+    registry_index: _builtins.int
+    shards_total: _builtins.int
+    shards_owned: _builtins.int
+    shards_underreplicated: _builtins.int
     """Number of shards that have too few replicas, or a replica that is behind, is being rebuilt, or is on a node that is
     unreachable or whose disk is full or stalled. A replica that a move is still building does not count.
     """
-    topics: builtins.int
-    feature_level: builtins.int
-    healthy: builtins.bool
+    topics: _builtins.int
+    feature_level: _builtins.int
+    healthy: _builtins.bool
     """True if `problems` is empty."""
-    registry_voters: builtins.int
+    registry_voters: _builtins.int
     """Number of voters in the registry."""
-    registry_failures_max: builtins.int
+    registry_failures_max: _builtins.int
     """Number of additional voter failures the registry can tolerate and still accept writes. Only replicas that are in
     sync with their leader count.
     """
-    shards_failures_max: builtins.int
+    shards_failures_max: _builtins.int
     """Number of additional node failures that every shard can tolerate and still accept writes. Only replicas that are in
     sync with their leader count.
     """
-    replicas_behind: builtins.int
+    replicas_behind: _builtins.int
     """Number of voting replicas on live nodes that are not in sync with their leader."""
-    shards_zone_dependent: builtins.int
+    shards_zone_dependent: _builtins.int
     """Number of shards that have a majority of their replicas in one zone, although the cluster has enough zones."""
-    last_backup_ms: builtins.int
+    last_backup_ms: _builtins.int
     """When the last full backup was completed, as Unix time in milliseconds. 0 if none has been recorded."""
-    audit_topic: builtins.str
+    audit_topic: _builtins.str
     """The responding node's `access.audit_topic`, in the namespace "default". Empty if auditing is off."""
-    write_mode: global___WriteMode.ValueType
-    @property
-    def problems(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    write_mode: Global___WriteMode.ValueType
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Current problems, each as a human-readable sentence."""
 
-    @property
-    def limits_reached(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ReachedLimit]:
+    @_builtins.property
+    def limits_reached(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReachedLimit]:
         """The capacity limits that nodes have reached in the last 10 minutes. They do not affect `healthy`."""
 
-    @property
-    def blocked_queues(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def blocked_queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services whose queued calls are blocked, each as a human-readable sentence. They do not affect `healthy`."""
 
-    @property
-    def moves(self) -> global___MoveProgress:
+    @_builtins.property
+    def moves(self) -> Global___MoveProgress:
         """Unset if no replica has to move."""
 
-    @property
-    def placement(self) -> global___PlacementSettings: ...
-    @property
-    def warnings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def placement(self) -> Global___PlacementSettings: ...
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Conditions that need attention but do not affect `healthy`, each as a human-readable sentence."""
 
-    @property
-    def mirrors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorStatus]:
+    @_builtins.property
+    def mirrors(self) -> _containers.RepeatedCompositeFieldContainer[Global___MirrorStatus]:
         """The mirrors into this cluster."""
 
-    @property
-    def redirect(self) -> global___ClusterRedirect:
+    @_builtins.property
+    def redirect(self) -> Global___ClusterRedirect:
         """Set while this cluster sends its clients to the one that has taken over from it."""
 
     def __init__(
         self,
         *,
-        cluster_id: builtins.int = ...,
-        node: builtins.str = ...,
-        members_alive: builtins.int = ...,
-        members_total: builtins.int = ...,
-        registry_leader: builtins.str = ...,
-        registry_index: builtins.int = ...,
-        shards_total: builtins.int = ...,
-        shards_owned: builtins.int = ...,
-        shards_underreplicated: builtins.int = ...,
-        topics: builtins.int = ...,
-        feature_level: builtins.int = ...,
-        healthy: builtins.bool = ...,
-        problems: collections.abc.Iterable[builtins.str] | None = ...,
-        registry_voters: builtins.int = ...,
-        registry_failures_max: builtins.int = ...,
-        shards_failures_max: builtins.int = ...,
-        replicas_behind: builtins.int = ...,
-        limits_reached: collections.abc.Iterable[global___ReachedLimit] | None = ...,
-        blocked_queues: collections.abc.Iterable[builtins.str] | None = ...,
-        moves: global___MoveProgress | None = ...,
-        placement: global___PlacementSettings | None = ...,
-        warnings: collections.abc.Iterable[builtins.str] | None = ...,
-        shards_zone_dependent: builtins.int = ...,
-        last_backup_ms: builtins.int = ...,
-        audit_topic: builtins.str = ...,
-        mirrors: collections.abc.Iterable[global___MirrorStatus] | None = ...,
-        write_mode: global___WriteMode.ValueType = ...,
-        redirect: global___ClusterRedirect | None = ...,
+        cluster_id: _builtins.int = ...,
+        node: _builtins.str = ...,
+        members_alive: _builtins.int = ...,
+        members_total: _builtins.int = ...,
+        registry_leader: _builtins.str = ...,
+        registry_index: _builtins.int = ...,
+        shards_total: _builtins.int = ...,
+        shards_owned: _builtins.int = ...,
+        shards_underreplicated: _builtins.int = ...,
+        topics: _builtins.int = ...,
+        feature_level: _builtins.int = ...,
+        healthy: _builtins.bool = ...,
+        problems: _abc.Iterable[_builtins.str] | None = ...,
+        registry_voters: _builtins.int = ...,
+        registry_failures_max: _builtins.int = ...,
+        shards_failures_max: _builtins.int = ...,
+        replicas_behind: _builtins.int = ...,
+        limits_reached: _abc.Iterable[Global___ReachedLimit] | None = ...,
+        blocked_queues: _abc.Iterable[_builtins.str] | None = ...,
+        moves: Global___MoveProgress | None = ...,
+        placement: Global___PlacementSettings | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        shards_zone_dependent: _builtins.int = ...,
+        last_backup_ms: _builtins.int = ...,
+        audit_topic: _builtins.str = ...,
+        mirrors: _abc.Iterable[Global___MirrorStatus] | None = ...,
+        write_mode: Global___WriteMode.ValueType = ...,
+        redirect: Global___ClusterRedirect | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["moves", b"moves", "placement", b"placement", "redirect", b"redirect"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["audit_topic", b"audit_topic", "blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "last_backup_ms", b"last_backup_ms", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "redirect", b"redirect", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "shards_zone_dependent", b"shards_zone_dependent", "topics", b"topics", "warnings", b"warnings", "write_mode", b"write_mode"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["moves", b"moves", "placement", b"placement", "redirect", b"redirect"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["audit_topic", b"audit_topic", "blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "last_backup_ms", b"last_backup_ms", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "redirect", b"redirect", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "shards_zone_dependent", b"shards_zone_dependent", "topics", b"topics", "warnings", b"warnings", "write_mode", b"write_mode"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ClusterStatus = ClusterStatus
+Global___ClusterStatus: _TypeAlias = ClusterStatus  # noqa: Y015
 
-@typing.final
-class ClusterRedirect(google.protobuf.message.Message):
+@_typing.final
+class ClusterRedirect(_message.Message):
     """How clients reach a cluster that has taken over through a switch or a fenced promotion."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    CLIENT_ADDRESSES_FIELD_NUMBER: builtins.int
-    KAFKA_BROKERS_FIELD_NUMBER: builtins.int
-    IS_PLANNED_FIELD_NUMBER: builtins.int
-    cluster_id: builtins.int
-    is_planned: builtins.bool
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    CLIENT_ADDRESSES_FIELD_NUMBER: _builtins.int
+    KAFKA_BROKERS_FIELD_NUMBER: _builtins.int
+    IS_PLANNED_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.int
+    is_planned: _builtins.bool
     """The switch was planned, so that cluster has all of this one's events."""
-    @property
-    def client_addresses(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def client_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """At most 16 of its nodes, as host:port."""
 
-    @property
-    def kafka_brokers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RedirectedBroker]:
+    @_builtins.property
+    def kafka_brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___RedirectedBroker]:
         """At most 16."""
 
     def __init__(
         self,
         *,
-        cluster_id: builtins.int = ...,
-        client_addresses: collections.abc.Iterable[builtins.str] | None = ...,
-        kafka_brokers: collections.abc.Iterable[global___RedirectedBroker] | None = ...,
-        is_planned: builtins.bool = ...,
+        cluster_id: _builtins.int = ...,
+        client_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        kafka_brokers: _abc.Iterable[Global___RedirectedBroker] | None = ...,
+        is_planned: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["client_addresses", b"client_addresses", "cluster_id", b"cluster_id", "is_planned", b"is_planned", "kafka_brokers", b"kafka_brokers"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_addresses", b"client_addresses", "cluster_id", b"cluster_id", "is_planned", b"is_planned", "kafka_brokers", b"kafka_brokers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ClusterRedirect = ClusterRedirect
+Global___ClusterRedirect: _TypeAlias = ClusterRedirect  # noqa: Y015
 
-@typing.final
-class RedirectedBroker(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RedirectedBroker(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    id: builtins.int
-    address: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    address: _builtins.str
     """As host:port."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        address: builtins.str = ...,
+        id: _builtins.int = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RedirectedBroker = RedirectedBroker
+Global___RedirectedBroker: _TypeAlias = RedirectedBroker  # noqa: Y015
 
-@typing.final
-class CheckNodeStopRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CheckNodeStopRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """Name of the node."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node", b"node"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CheckNodeStopRequest = CheckNodeStopRequest
+Global___CheckNodeStopRequest: _TypeAlias = CheckNodeStopRequest  # noqa: Y015
 
-@typing.final
-class CheckNodeStopResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CheckNodeStopResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SAFE_FIELD_NUMBER: builtins.int
-    REASONS_FIELD_NUMBER: builtins.int
-    IS_TEMPORARY_FIELD_NUMBER: builtins.int
-    safe: builtins.bool
+    SAFE_FIELD_NUMBER: _builtins.int
+    REASONS_FIELD_NUMBER: _builtins.int
+    IS_TEMPORARY_FIELD_NUMBER: _builtins.int
+    safe: _builtins.bool
     """True if `reasons` is empty. A node that is already down is safe to stop."""
-    is_temporary: builtins.bool
+    is_temporary: _builtins.bool
     """True if a reason ends when other replicas return or catch up. A group with fewer than three replicas always needs
     all of them.
     """
-    @property
-    def reasons(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Why the node is needed, each as a human-readable sentence."""
 
     def __init__(
         self,
         *,
-        safe: builtins.bool = ...,
-        reasons: collections.abc.Iterable[builtins.str] | None = ...,
-        is_temporary: builtins.bool = ...,
+        safe: _builtins.bool = ...,
+        reasons: _abc.Iterable[_builtins.str] | None = ...,
+        is_temporary: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["is_temporary", b"is_temporary", "reasons", b"reasons", "safe", b"safe"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_temporary", b"is_temporary", "reasons", b"reasons", "safe", b"safe"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CheckNodeStopResponse = CheckNodeStopResponse
+Global___CheckNodeStopResponse: _TypeAlias = CheckNodeStopResponse  # noqa: Y015
 
-@typing.final
-class StartScrubRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class StartScrubRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """Name of the node. Empty for all nodes that store replicas."""
-    bytes_per_second: builtins.int
+    bytes_per_second: _builtins.int
     """The rate at which each node reads. 0 selects 64 MiB/s, or `storage.scrub_bytes_per_second` if that is higher."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        bytes_per_second: builtins.int = ...,
+        node: _builtins.str = ...,
+        bytes_per_second: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes_per_second", b"bytes_per_second", "node", b"node"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_per_second", b"bytes_per_second", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StartScrubRequest = StartScrubRequest
+Global___StartScrubRequest: _TypeAlias = StartScrubRequest  # noqa: Y015
 
-@typing.final
-class StartScrubResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class StartScrubResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODES_FIELD_NUMBER: builtins.int
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeScrub]: ...
+    NODES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeScrub]: ...
     def __init__(
         self,
         *,
-        nodes: collections.abc.Iterable[global___NodeScrub] | None = ...,
+        nodes: _abc.Iterable[Global___NodeScrub] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["nodes", b"nodes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["nodes", b"nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StartScrubResponse = StartScrubResponse
+Global___StartScrubResponse: _TypeAlias = StartScrubResponse  # noqa: Y015
 
-@typing.final
-class ListScrubsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListScrubsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """Name of the node. Empty for all nodes that store replicas."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node", b"node"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListScrubsRequest = ListScrubsRequest
+Global___ListScrubsRequest: _TypeAlias = ListScrubsRequest  # noqa: Y015
 
-@typing.final
-class ListScrubsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListScrubsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODES_FIELD_NUMBER: builtins.int
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeScrub]: ...
+    NODES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeScrub]: ...
     def __init__(
         self,
         *,
-        nodes: collections.abc.Iterable[global___NodeScrub] | None = ...,
+        nodes: _abc.Iterable[Global___NodeScrub] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["nodes", b"nodes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["nodes", b"nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListScrubsResponse = ListScrubsResponse
+Global___ListScrubsResponse: _TypeAlias = ListScrubsResponse  # noqa: Y015
 
-@typing.final
-class NodeScrub(google.protobuf.message.Message):
+@_typing.final
+class NodeScrub(_message.Message):
     """The scrubs of one node since it started."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    REQUESTED_FIELD_NUMBER: builtins.int
-    PERIODIC_FIELD_NUMBER: builtins.int
-    DAMAGED_SEGMENTS_FIELD_NUMBER: builtins.int
-    node: builtins.str
-    error: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    REQUESTED_FIELD_NUMBER: _builtins.int
+    PERIODIC_FIELD_NUMBER: _builtins.int
+    DAMAGED_SEGMENTS_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    error: _builtins.str
     """Why the node did not respond. If this is set, the fields below are not."""
-    damaged_segments: builtins.int
+    damaged_segments: _builtins.int
     """Number of segments that are damaged now. They are being repaired, or have no intact copy."""
-    @property
-    def requested(self) -> global___ScrubPass:
+    @_builtins.property
+    def requested(self) -> Global___ScrubPass:
         """The latest pass that an operator has started."""
 
-    @property
-    def periodic(self) -> global___ScrubPass:
+    @_builtins.property
+    def periodic(self) -> Global___ScrubPass:
         """The latest periodic pass, unless a requested one has interrupted it."""
 
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        error: builtins.str = ...,
-        requested: global___ScrubPass | None = ...,
-        periodic: global___ScrubPass | None = ...,
-        damaged_segments: builtins.int = ...,
+        node: _builtins.str = ...,
+        error: _builtins.str = ...,
+        requested: Global___ScrubPass | None = ...,
+        periodic: Global___ScrubPass | None = ...,
+        damaged_segments: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["periodic", b"periodic", "requested", b"requested"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["damaged_segments", b"damaged_segments", "error", b"error", "node", b"node", "periodic", b"periodic", "requested", b"requested"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["periodic", b"periodic", "requested", b"requested"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged_segments", b"damaged_segments", "error", b"error", "node", b"node", "periodic", b"periodic", "requested", b"requested"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NodeScrub = NodeScrub
+Global___NodeScrub: _TypeAlias = NodeScrub  # noqa: Y015
 
-@typing.final
-class ScrubPass(google.protobuf.message.Message):
+@_typing.final
+class ScrubPass(_message.Message):
     """One pass over a node's stored data. Times are Unix times in milliseconds, by that node's clock."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STARTED_MS_FIELD_NUMBER: builtins.int
-    FINISHED_MS_FIELD_NUMBER: builtins.int
-    BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
-    BYTES_DONE_FIELD_NUMBER: builtins.int
-    BYTES_TOTAL_FIELD_NUMBER: builtins.int
-    DAMAGED_FILES_FIELD_NUMBER: builtins.int
-    UNVERIFIED_FILES_FIELD_NUMBER: builtins.int
-    started_ms: builtins.int
-    finished_ms: builtins.int
+    STARTED_MS_FIELD_NUMBER: _builtins.int
+    FINISHED_MS_FIELD_NUMBER: _builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    BYTES_DONE_FIELD_NUMBER: _builtins.int
+    BYTES_TOTAL_FIELD_NUMBER: _builtins.int
+    DAMAGED_FILES_FIELD_NUMBER: _builtins.int
+    UNVERIFIED_FILES_FIELD_NUMBER: _builtins.int
+    started_ms: _builtins.int
+    finished_ms: _builtins.int
     """0 while the pass is running."""
-    bytes_per_second: builtins.int
+    bytes_per_second: _builtins.int
     """The maximum rate of reading."""
-    bytes_done: builtins.int
+    bytes_done: _builtins.int
     """The bytes of segments that the pass has covered."""
-    bytes_total: builtins.int
+    bytes_total: _builtins.int
     """The bytes of segments that the pass has to cover. An estimate until it has finished."""
-    damaged_files: builtins.int
+    damaged_files: _builtins.int
     """Number of segments, state files and journal files that the pass has found damaged, including those repaired since."""
-    unverified_files: builtins.int
+    unverified_files: _builtins.int
     """Number of segments that could not be verified, for example because the node ran out of file descriptors."""
     def __init__(
         self,
         *,
-        started_ms: builtins.int = ...,
-        finished_ms: builtins.int = ...,
-        bytes_per_second: builtins.int = ...,
-        bytes_done: builtins.int = ...,
-        bytes_total: builtins.int = ...,
-        damaged_files: builtins.int = ...,
-        unverified_files: builtins.int = ...,
+        started_ms: _builtins.int = ...,
+        finished_ms: _builtins.int = ...,
+        bytes_per_second: _builtins.int = ...,
+        bytes_done: _builtins.int = ...,
+        bytes_total: _builtins.int = ...,
+        damaged_files: _builtins.int = ...,
+        unverified_files: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes_done", b"bytes_done", "bytes_per_second", b"bytes_per_second", "bytes_total", b"bytes_total", "damaged_files", b"damaged_files", "finished_ms", b"finished_ms", "started_ms", b"started_ms", "unverified_files", b"unverified_files"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_done", b"bytes_done", "bytes_per_second", b"bytes_per_second", "bytes_total", b"bytes_total", "damaged_files", b"damaged_files", "finished_ms", b"finished_ms", "started_ms", b"started_ms", "unverified_files", b"unverified_files"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ScrubPass = ScrubPass
+Global___ScrubPass: _TypeAlias = ScrubPass  # noqa: Y015
 
-@typing.final
-class MirrorStatus(google.protobuf.message.Message):
+@_typing.final
+class MirrorStatus(_message.Message):
     """A mirror, which keeps read-only copies of another cluster's topics. Times are Unix times in milliseconds."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    SOURCE_FIELD_NUMBER: builtins.int
-    PHASE_FIELD_NUMBER: builtins.int
-    RUNNING_FIELD_NUMBER: builtins.int
-    LAG_MS_FIELD_NUMBER: builtins.int
-    PROBLEM_FIELD_NUMBER: builtins.int
-    IS_STOPPED_FIELD_NUMBER: builtins.int
-    REPORTED_MS_FIELD_NUMBER: builtins.int
-    CUT_MS_FIELD_NUMBER: builtins.int
-    CHECKPOINT_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    HOLDER_FIELD_NUMBER: builtins.int
-    PROMOTION_FIELD_NUMBER: builtins.int
-    ROUND_FIELD_NUMBER: builtins.int
-    GAPS_FIELD_NUMBER: builtins.int
-    FENCE_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    source: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    PHASE_FIELD_NUMBER: _builtins.int
+    RUNNING_FIELD_NUMBER: _builtins.int
+    LAG_MS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    IS_STOPPED_FIELD_NUMBER: _builtins.int
+    REPORTED_MS_FIELD_NUMBER: _builtins.int
+    CUT_MS_FIELD_NUMBER: _builtins.int
+    CHECKPOINT_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    HOLDER_FIELD_NUMBER: _builtins.int
+    PROMOTION_FIELD_NUMBER: _builtins.int
+    ROUND_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    FENCE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    source: _builtins.str
     """The kind and ID of the source cluster, such as "weft:5904de866606ad00"."""
-    phase: global___MirrorPhase.ValueType
-    running: builtins.bool
+    phase: Global___MirrorPhase.ValueType
+    running: _builtins.bool
     """Whether a process has reported in the last 30 seconds, and has not stopped."""
-    lag_ms: builtins.int
+    lag_ms: _builtins.int
     """The age of the last checkpoint's cut, or of the mirror before its first checkpoint. 0 after a promotion."""
-    problem: builtins.str
+    problem: _builtins.str
     """Why the last round failed, or why the process stopped."""
-    is_stopped: builtins.bool
+    is_stopped: _builtins.bool
     """The process has exited."""
-    reported_ms: builtins.int
-    cut_ms: builtins.int
+    reported_ms: _builtins.int
+    cut_ms: _builtins.int
     """The time from which `lag_ms` counts."""
-    epoch: builtins.int
+    epoch: _builtins.int
     """Rises whenever a process attaches, and with a promotion."""
-    holder: builtins.int
+    holder: _builtins.int
     """See `ChangeMirrorRequest.holder`. 0 if there is none."""
-    promotion: global___MirrorPromotion.ValueType
-    fence: global___MirrorFence.ValueType
-    @property
-    def checkpoint(self) -> global___MirrorCheckpoint:
+    promotion: Global___MirrorPromotion.ValueType
+    fence: Global___MirrorFence.ValueType
+    @_builtins.property
+    def checkpoint(self) -> Global___MirrorCheckpoint:
         """The last complete cut. Absent until the first copy is complete."""
 
-    @property
-    def round(self) -> global___MirrorRound:
+    @_builtins.property
+    def round(self) -> Global___MirrorRound:
         """The state of the topics after the last round."""
 
-    @property
-    def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorGap]:
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___MirrorGap]:
         """The last 16 gaps, oldest first."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        source: builtins.str = ...,
-        phase: global___MirrorPhase.ValueType = ...,
-        running: builtins.bool = ...,
-        lag_ms: builtins.int = ...,
-        problem: builtins.str = ...,
-        is_stopped: builtins.bool = ...,
-        reported_ms: builtins.int = ...,
-        cut_ms: builtins.int = ...,
-        checkpoint: global___MirrorCheckpoint | None = ...,
-        epoch: builtins.int = ...,
-        holder: builtins.int = ...,
-        promotion: global___MirrorPromotion.ValueType = ...,
-        round: global___MirrorRound | None = ...,
-        gaps: collections.abc.Iterable[global___MirrorGap] | None = ...,
-        fence: global___MirrorFence.ValueType = ...,
+        name: _builtins.str = ...,
+        source: _builtins.str = ...,
+        phase: Global___MirrorPhase.ValueType = ...,
+        running: _builtins.bool = ...,
+        lag_ms: _builtins.int = ...,
+        problem: _builtins.str = ...,
+        is_stopped: _builtins.bool = ...,
+        reported_ms: _builtins.int = ...,
+        cut_ms: _builtins.int = ...,
+        checkpoint: Global___MirrorCheckpoint | None = ...,
+        epoch: _builtins.int = ...,
+        holder: _builtins.int = ...,
+        promotion: Global___MirrorPromotion.ValueType = ...,
+        round: Global___MirrorRound | None = ...,
+        gaps: _abc.Iterable[Global___MirrorGap] | None = ...,
+        fence: Global___MirrorFence.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "round", b"round"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "cut_ms", b"cut_ms", "epoch", b"epoch", "fence", b"fence", "gaps", b"gaps", "holder", b"holder", "is_stopped", b"is_stopped", "lag_ms", b"lag_ms", "name", b"name", "phase", b"phase", "problem", b"problem", "promotion", b"promotion", "reported_ms", b"reported_ms", "round", b"round", "running", b"running", "source", b"source"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "round", b"round"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "cut_ms", b"cut_ms", "epoch", b"epoch", "fence", b"fence", "gaps", b"gaps", "holder", b"holder", "is_stopped", b"is_stopped", "lag_ms", b"lag_ms", "name", b"name", "phase", b"phase", "problem", b"problem", "promotion", b"promotion", "reported_ms", b"reported_ms", "round", b"round", "running", b"running", "source", b"source"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirrorStatus = MirrorStatus
+Global___MirrorStatus: _TypeAlias = MirrorStatus  # noqa: Y015
 
-@typing.final
-class MirrorRound(google.protobuf.message.Message):
+@_typing.final
+class MirrorRound(_message.Message):
     """The result of a mirror's attempt to copy one cut."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NUMBER_FIELD_NUMBER: builtins.int
-    CUT_MS_FIELD_NUMBER: builtins.int
-    PARTIAL_CHECKPOINT_FIELD_NUMBER: builtins.int
-    TOPICS_CURRENT_FIELD_NUMBER: builtins.int
-    TOPICS_MISSING_FIELD_NUMBER: builtins.int
-    TOPICS_FIELD_NUMBER: builtins.int
-    number: builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    CUT_MS_FIELD_NUMBER: _builtins.int
+    PARTIAL_CHECKPOINT_FIELD_NUMBER: _builtins.int
+    TOPICS_CURRENT_FIELD_NUMBER: _builtins.int
+    TOPICS_MISSING_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
     """Rises with each round of an epoch."""
-    cut_ms: builtins.int
+    cut_ms: _builtins.int
     """The time of the round's cut."""
-    topics_current: builtins.int
+    topics_current: _builtins.int
     """The numbers of topics that the cut has and lacks."""
-    topics_missing: builtins.int
-    @property
-    def partial_checkpoint(self) -> global___MirrorCheckpoint:
+    topics_missing: _builtins.int
+    @_builtins.property
+    def partial_checkpoint(self) -> Global___MirrorCheckpoint:
         """Set if that cut is partial, because some topics were not copied up to it."""
 
-    @property
-    def topics(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorTopicStatus]:
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___MirrorTopicStatus]:
         """Up to 32 topics that the cut lacks or the source has deleted, the most urgent first."""
 
     def __init__(
         self,
         *,
-        number: builtins.int = ...,
-        cut_ms: builtins.int = ...,
-        partial_checkpoint: global___MirrorCheckpoint | None = ...,
-        topics_current: builtins.int = ...,
-        topics_missing: builtins.int = ...,
-        topics: collections.abc.Iterable[global___MirrorTopicStatus] | None = ...,
+        number: _builtins.int = ...,
+        cut_ms: _builtins.int = ...,
+        partial_checkpoint: Global___MirrorCheckpoint | None = ...,
+        topics_current: _builtins.int = ...,
+        topics_missing: _builtins.int = ...,
+        topics: _abc.Iterable[Global___MirrorTopicStatus] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["partial_checkpoint", b"partial_checkpoint"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cut_ms", b"cut_ms", "number", b"number", "partial_checkpoint", b"partial_checkpoint", "topics", b"topics", "topics_current", b"topics_current", "topics_missing", b"topics_missing"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["partial_checkpoint", b"partial_checkpoint"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cut_ms", b"cut_ms", "number", b"number", "partial_checkpoint", b"partial_checkpoint", "topics", b"topics", "topics_current", b"topics_current", "topics_missing", b"topics_missing"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirrorRound = MirrorRound
+Global___MirrorRound: _TypeAlias = MirrorRound  # noqa: Y015
 
-@typing.final
-class MirrorTopicStatus(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class MirrorTopicStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    DETAIL_FIELD_NUMBER: builtins.int
-    CUT_MS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    CUT_MS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
     """As `NAMESPACE/NAME`."""
-    state: global___MirrorTopicState.ValueType
-    detail: builtins.str
+    state: Global___MirrorTopicState.ValueType
+    detail: _builtins.str
     """The cause and any remedy, as human-readable text."""
-    cut_ms: builtins.int
+    cut_ms: _builtins.int
     """The time of the last cut that had the topic, or 0 if none had."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        state: global___MirrorTopicState.ValueType = ...,
-        detail: builtins.str = ...,
-        cut_ms: builtins.int = ...,
+        topic: _builtins.str = ...,
+        state: Global___MirrorTopicState.ValueType = ...,
+        detail: _builtins.str = ...,
+        cut_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cut_ms", b"cut_ms", "detail", b"detail", "state", b"state", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cut_ms", b"cut_ms", "detail", b"detail", "state", b"state", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirrorTopicStatus = MirrorTopicStatus
+Global___MirrorTopicStatus: _TypeAlias = MirrorTopicStatus  # noqa: Y015
 
-@typing.final
-class MirrorGap(google.protobuf.message.Message):
+@_typing.final
+class MirrorGap(_message.Message):
     """Events that the source deleted before a mirror had copied them."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    FOUND_MS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    FOUND_MS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
     """As `NAMESPACE/NAME`."""
-    partition: builtins.int
-    start_offset: builtins.int
+    partition: _builtins.int
+    start_offset: _builtins.int
     """The first missed offset, and the offset after the last."""
-    end_offset: builtins.int
-    found_ms: builtins.int
+    end_offset: _builtins.int
+    found_ms: _builtins.int
     """When the mirror found the gap."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        partition: builtins.int = ...,
-        start_offset: builtins.int = ...,
-        end_offset: builtins.int = ...,
-        found_ms: builtins.int = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        found_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["end_offset", b"end_offset", "found_ms", b"found_ms", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "found_ms", b"found_ms", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirrorGap = MirrorGap
+Global___MirrorGap: _TypeAlias = MirrorGap  # noqa: Y015
 
-@typing.final
-class MirrorCheckpoint(google.protobuf.message.Message):
+@_typing.final
+class MirrorCheckpoint(_message.Message):
     """The offsets of a checkpoint in the topic `_weft.mirror.NAME`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FIRST_OFFSET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    first_offset: builtins.int
-    end_offset: builtins.int
+    FIRST_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    first_offset: _builtins.int
+    end_offset: _builtins.int
     def __init__(
         self,
         *,
-        first_offset: builtins.int = ...,
-        end_offset: builtins.int = ...,
+        first_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["end_offset", b"end_offset", "first_offset", b"first_offset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "first_offset", b"first_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MirrorCheckpoint = MirrorCheckpoint
+Global___MirrorCheckpoint: _TypeAlias = MirrorCheckpoint  # noqa: Y015
 
-@typing.final
-class PlacementSettings(google.protobuf.message.Message):
+@_typing.final
+class PlacementSettings(_message.Message):
     """The cluster-wide settings of replica placement."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REPLICATION_FIELD_NUMBER: builtins.int
-    MOVE_BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
-    MOVES_PER_NODE_MAX_FIELD_NUMBER: builtins.int
-    replication: builtins.int
+    REPLICATION_FIELD_NUMBER: _builtins.int
+    MOVE_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    MOVES_PER_NODE_MAX_FIELD_NUMBER: _builtins.int
+    replication: _builtins.int
     """Replicas per shard, if there are enough nodes."""
-    move_bytes_per_second: builtins.int
+    move_bytes_per_second: _builtins.int
     """Maximum rate at which each node receives the data of new replicas. 0, the default, means no limit."""
-    moves_per_node_max: builtins.int
+    moves_per_node_max: _builtins.int
     """Maximum concurrent moves to or from one node: 1 to 64, by default 2. Eight shards below 1 MiB count as one move."""
     def __init__(
         self,
         *,
-        replication: builtins.int | None = ...,
-        move_bytes_per_second: builtins.int | None = ...,
-        moves_per_node_max: builtins.int | None = ...,
+        replication: _builtins.int | None = ...,
+        move_bytes_per_second: _builtins.int | None = ...,
+        moves_per_node_max: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second", "_moves_per_node_max", b"_moves_per_node_max", "_replication", b"_replication", "move_bytes_per_second", b"move_bytes_per_second", "moves_per_node_max", b"moves_per_node_max", "replication", b"replication"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second", "_moves_per_node_max", b"_moves_per_node_max", "_replication", b"_replication", "move_bytes_per_second", b"move_bytes_per_second", "moves_per_node_max", b"moves_per_node_max", "replication", b"replication"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second"]) -> typing.Literal["move_bytes_per_second"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_moves_per_node_max", b"_moves_per_node_max"]) -> typing.Literal["moves_per_node_max"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_replication", b"_replication"]) -> typing.Literal["replication"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second", "_moves_per_node_max", b"_moves_per_node_max", "_replication", b"_replication", "move_bytes_per_second", b"move_bytes_per_second", "moves_per_node_max", b"moves_per_node_max", "replication", b"replication"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second", "_moves_per_node_max", b"_moves_per_node_max", "_replication", b"_replication", "move_bytes_per_second", b"move_bytes_per_second", "moves_per_node_max", b"moves_per_node_max", "replication", b"replication"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__move_bytes_per_second: _TypeAlias = _typing.Literal["move_bytes_per_second"]  # noqa: Y015
+    _WhichOneofArgType__move_bytes_per_second: _TypeAlias = _typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second"]  # noqa: Y015
+    _WhichOneofReturnType__moves_per_node_max: _TypeAlias = _typing.Literal["moves_per_node_max"]  # noqa: Y015
+    _WhichOneofArgType__moves_per_node_max: _TypeAlias = _typing.Literal["_moves_per_node_max", b"_moves_per_node_max"]  # noqa: Y015
+    _WhichOneofReturnType__replication: _TypeAlias = _typing.Literal["replication"]  # noqa: Y015
+    _WhichOneofArgType__replication: _TypeAlias = _typing.Literal["_replication", b"_replication"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__move_bytes_per_second) -> _WhichOneofReturnType__move_bytes_per_second | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__moves_per_node_max) -> _WhichOneofReturnType__moves_per_node_max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__replication) -> _WhichOneofReturnType__replication | None: ...
 
-global___PlacementSettings = PlacementSettings
+Global___PlacementSettings: _TypeAlias = PlacementSettings  # noqa: Y015
 
-@typing.final
-class MoveProgress(google.protobuf.message.Message):
+@_typing.final
+class MoveProgress(_message.Message):
     """The replica moves that the registry's leader has planned."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ACTIVE_FIELD_NUMBER: builtins.int
-    WAITING_FIELD_NUMBER: builtins.int
-    BLOCKED_FIELD_NUMBER: builtins.int
-    BYTES_LEFT_FIELD_NUMBER: builtins.int
-    SECONDS_LEFT_FIELD_NUMBER: builtins.int
-    active: builtins.int
+    ACTIVE_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    BLOCKED_FIELD_NUMBER: _builtins.int
+    BYTES_LEFT_FIELD_NUMBER: _builtins.int
+    SECONDS_LEFT_FIELD_NUMBER: _builtins.int
+    active: _builtins.int
     """Number of shards that are moving."""
-    waiting: builtins.int
+    waiting: _builtins.int
     """Number of moves that wait for others to finish, or for the rate limit."""
-    blocked: builtins.int
+    blocked: _builtins.int
     """Number of shards that need a new replica which no node can take."""
-    bytes_left: builtins.int
+    bytes_left: _builtins.int
     """Bytes that the active and waiting moves have yet to copy."""
-    seconds_left: builtins.int
+    seconds_left: _builtins.int
     """Estimated time until they are copied; 0 if unknown."""
     def __init__(
         self,
         *,
-        active: builtins.int = ...,
-        waiting: builtins.int = ...,
-        blocked: builtins.int = ...,
-        bytes_left: builtins.int = ...,
-        seconds_left: builtins.int = ...,
+        active: _builtins.int = ...,
+        waiting: _builtins.int = ...,
+        blocked: _builtins.int = ...,
+        bytes_left: _builtins.int = ...,
+        seconds_left: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["active", b"active", "blocked", b"blocked", "bytes_left", b"bytes_left", "seconds_left", b"seconds_left", "waiting", b"waiting"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "blocked", b"blocked", "bytes_left", b"bytes_left", "seconds_left", b"seconds_left", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MoveProgress = MoveProgress
+Global___MoveProgress: _TypeAlias = MoveProgress  # noqa: Y015
 
-@typing.final
-class MoveReplicaRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class MoveReplicaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    FROM_NODE_FIELD_NUMBER: builtins.int
-    TO_NODE_FIELD_NUMBER: builtins.int
-    shard: builtins.int
-    from_node: builtins.str
+    SHARD_FIELD_NUMBER: _builtins.int
+    FROM_NODE_FIELD_NUMBER: _builtins.int
+    TO_NODE_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    from_node: _builtins.str
     """Name of the node that has the replica."""
-    to_node: builtins.str
+    to_node: _builtins.str
     """Name of the node that receives it."""
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        from_node: builtins.str = ...,
-        to_node: builtins.str = ...,
+        shard: _builtins.int = ...,
+        from_node: _builtins.str = ...,
+        to_node: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["from_node", b"from_node", "shard", b"shard", "to_node", b"to_node"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_node", b"from_node", "shard", b"shard", "to_node", b"to_node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MoveReplicaRequest = MoveReplicaRequest
+Global___MoveReplicaRequest: _TypeAlias = MoveReplicaRequest  # noqa: Y015
 
-@typing.final
-class MoveReplicaResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class MoveReplicaResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MoveReplicaResponse = MoveReplicaResponse
+Global___MoveReplicaResponse: _TypeAlias = MoveReplicaResponse  # noqa: Y015
 
-@typing.final
-class ReachedLimit(google.protobuf.message.Message):
+@_typing.final
+class ReachedLimit(_message.Message):
     """A capacity limit that was reached."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LIMIT_FIELD_NUMBER: builtins.int
-    DETAIL_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    limit: builtins.str
+    LIMIT_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    limit: _builtins.str
     """The limit's name, as in `Error.limit`: its configuration key if it has one."""
-    detail: builtins.str
+    detail: _builtins.str
     """What happened at the limit, as a human-readable sentence."""
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the nodes that reached it."""
 
     def __init__(
         self,
         *,
-        limit: builtins.str = ...,
-        detail: builtins.str = ...,
-        nodes: collections.abc.Iterable[builtins.str] | None = ...,
+        limit: _builtins.str = ...,
+        detail: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["detail", b"detail", "limit", b"limit", "nodes", b"nodes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "limit", b"limit", "nodes", b"nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReachedLimit = ReachedLimit
+Global___ReachedLimit: _TypeAlias = ReachedLimit  # noqa: Y015
 
-@typing.final
-class ListShardsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListShardsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListShardsRequest = ListShardsRequest
+Global___ListShardsRequest: _TypeAlias = ListShardsRequest  # noqa: Y015
 
-@typing.final
-class ListShardsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListShardsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    @property
-    def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Shard]: ...
+    SHARDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___Shard]: ...
     def __init__(
         self,
         *,
-        shards: collections.abc.Iterable[global___Shard] | None = ...,
+        shards: _abc.Iterable[Global___Shard] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["shards", b"shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListShardsResponse = ListShardsResponse
+Global___ListShardsResponse: _TypeAlias = ListShardsResponse  # noqa: Y015
 
-@typing.final
-class Shard(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Shard(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    REPLICAS_FIELD_NUMBER: builtins.int
-    MOVING_FIELD_NUMBER: builtins.int
-    PREFERRED_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
-    PINNED_FIELD_NUMBER: builtins.int
-    shard: builtins.int
-    owner: builtins.str
-    epoch: builtins.int
-    preferred: builtins.str
+    SHARD_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    MOVING_FIELD_NUMBER: _builtins.int
+    PREFERRED_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    PINNED_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    owner: _builtins.str
+    epoch: _builtins.int
+    preferred: _builtins.str
     """The preferred leader."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The size of one replica's segments. An edge node reports 0."""
-    bytes_per_second: builtins.int
+    bytes_per_second: _builtins.int
     """The recent rate of writes. An edge node reports 0."""
-    @property
-    def replicas(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]: ...
-    @property
-    def moving(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def moving(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replicas that are being added or removed."""
 
-    @property
-    def pinned(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def pinned(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes whose replica or leadership an operator has chosen."""
 
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        owner: builtins.str = ...,
-        epoch: builtins.int = ...,
-        replicas: collections.abc.Iterable[builtins.str] | None = ...,
-        moving: collections.abc.Iterable[builtins.str] | None = ...,
-        preferred: builtins.str = ...,
-        bytes: builtins.int = ...,
-        bytes_per_second: builtins.int = ...,
-        pinned: collections.abc.Iterable[builtins.str] | None = ...,
+        shard: _builtins.int = ...,
+        owner: _builtins.str = ...,
+        epoch: _builtins.int = ...,
+        replicas: _abc.Iterable[_builtins.str] | None = ...,
+        moving: _abc.Iterable[_builtins.str] | None = ...,
+        preferred: _builtins.str = ...,
+        bytes: _builtins.int = ...,
+        bytes_per_second: _builtins.int = ...,
+        pinned: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "bytes_per_second", b"bytes_per_second", "epoch", b"epoch", "moving", b"moving", "owner", b"owner", "pinned", b"pinned", "preferred", b"preferred", "replicas", b"replicas", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "bytes_per_second", b"bytes_per_second", "epoch", b"epoch", "moving", b"moving", "owner", b"owner", "pinned", b"pinned", "preferred", b"preferred", "replicas", b"replicas", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Shard = Shard
+Global___Shard: _TypeAlias = Shard  # noqa: Y015
 
-@typing.final
-class TransferShardRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TransferShardRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    shard: builtins.int
-    node: builtins.str
+    SHARD_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    node: _builtins.str
     """Name of the new leader's node."""
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        node: builtins.str = ...,
+        shard: _builtins.int = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node", b"node", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TransferShardRequest = TransferShardRequest
+Global___TransferShardRequest: _TypeAlias = TransferShardRequest  # noqa: Y015
 
-@typing.final
-class TransferShardResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TransferShardResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EPOCH_FIELD_NUMBER: builtins.int
-    epoch: builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
     def __init__(
         self,
         *,
-        epoch: builtins.int = ...,
+        epoch: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TransferShardResponse = TransferShardResponse
+Global___TransferShardResponse: _TypeAlias = TransferShardResponse  # noqa: Y015
 
-@typing.final
-class DrainNodeRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DrainNodeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    UNDO_FIELD_NUMBER: builtins.int
-    SUCCESSOR_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    UNDO_FIELD_NUMBER: _builtins.int
+    SUCCESSOR_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """Name of the node to drain."""
-    undo: builtins.bool
+    undo: _builtins.bool
     """Cancels the drain, so that the node takes its share of the load again."""
-    successor: builtins.str
+    successor: _builtins.str
     """Name of a replacement node. If it is not a member yet, nothing moves until it has joined."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        undo: builtins.bool = ...,
-        successor: builtins.str = ...,
+        node: _builtins.str = ...,
+        undo: _builtins.bool = ...,
+        successor: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node", b"node", "successor", b"successor", "undo", b"undo"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "successor", b"successor", "undo", b"undo"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DrainNodeRequest = DrainNodeRequest
+Global___DrainNodeRequest: _TypeAlias = DrainNodeRequest  # noqa: Y015
 
-@typing.final
-class DrainNodeResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DrainNodeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    WARNINGS_FIELD_NUMBER: builtins.int
-    @property
-    def warnings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Adverse effects of the drain, each as a human-readable sentence."""
 
     def __init__(
         self,
         *,
-        warnings: collections.abc.Iterable[builtins.str] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["warnings", b"warnings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DrainNodeResponse = DrainNodeResponse
+Global___DrainNodeResponse: _TypeAlias = DrainNodeResponse  # noqa: Y015
 
-@typing.final
-class RebalanceRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RebalanceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RebalanceRequest = RebalanceRequest
+Global___RebalanceRequest: _TypeAlias = RebalanceRequest  # noqa: Y015
 
-@typing.final
-class RebalanceResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RebalanceResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LEADERS_MOVED_FIELD_NUMBER: builtins.int
-    leaders_moved: builtins.int
+    LEADERS_MOVED_FIELD_NUMBER: _builtins.int
+    leaders_moved: _builtins.int
     """Number of shards that get a different leader."""
     def __init__(
         self,
         *,
-        leaders_moved: builtins.int = ...,
+        leaders_moved: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["leaders_moved", b"leaders_moved"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leaders_moved", b"leaders_moved"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RebalanceResponse = RebalanceResponse
+Global___RebalanceResponse: _TypeAlias = RebalanceResponse  # noqa: Y015
 
-@typing.final
-class FinalizeUpgradeRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class FinalizeUpgradeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinalizeUpgradeRequest = FinalizeUpgradeRequest
+Global___FinalizeUpgradeRequest: _TypeAlias = FinalizeUpgradeRequest  # noqa: Y015
 
-@typing.final
-class FinalizeUpgradeResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class FinalizeUpgradeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FEATURE_LEVEL_FIELD_NUMBER: builtins.int
-    feature_level: builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    feature_level: _builtins.int
     """The new feature level."""
     def __init__(
         self,
         *,
-        feature_level: builtins.int = ...,
+        feature_level: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["feature_level", b"feature_level"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinalizeUpgradeResponse = FinalizeUpgradeResponse
+Global___FinalizeUpgradeResponse: _TypeAlias = FinalizeUpgradeResponse  # noqa: Y015
 
-@typing.final
-class RemoveNodeRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RemoveNodeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """Name of the node to remove."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node", b"node"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RemoveNodeRequest = RemoveNodeRequest
+Global___RemoveNodeRequest: _TypeAlias = RemoveNodeRequest  # noqa: Y015
 
-@typing.final
-class RemoveNodeResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RemoveNodeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RemoveNodeResponse = RemoveNodeResponse
+Global___RemoveNodeResponse: _TypeAlias = RemoveNodeResponse  # noqa: Y015
 
-@typing.final
-class WatchMembersRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class WatchMembersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    HEARTBEAT_MS_FIELD_NUMBER: builtins.int
-    ON_REDIRECT_FIELD_NUMBER: builtins.int
-    heartbeat_ms: builtins.int
+    HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
+    ON_REDIRECT_FIELD_NUMBER: _builtins.int
+    heartbeat_ms: _builtins.int
     """Interval between heartbeats, in milliseconds: 100 to 60,000. The node sends one whenever it has sent nothing for
     this long. 0, the default, disables them.
     """
-    on_redirect: global___OnRedirect.ValueType
+    on_redirect: Global___OnRedirect.ValueType
     def __init__(
         self,
         *,
-        heartbeat_ms: builtins.int = ...,
-        on_redirect: global___OnRedirect.ValueType = ...,
+        heartbeat_ms: _builtins.int = ...,
+        on_redirect: Global___OnRedirect.ValueType = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["heartbeat_ms", b"heartbeat_ms", "on_redirect", b"on_redirect"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_ms", b"heartbeat_ms", "on_redirect", b"on_redirect"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchMembersRequest = WatchMembersRequest
+Global___WatchMembersRequest: _TypeAlias = WatchMembersRequest  # noqa: Y015
 
-@typing.final
-class WatchMembersResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class WatchMembersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBERS_FIELD_NUMBER: builtins.int
-    HEARTBEAT_FIELD_NUMBER: builtins.int
-    HEARTBEAT_MS_FIELD_NUMBER: builtins.int
-    heartbeat: builtins.bool
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
+    heartbeat: _builtins.bool
     """True in a heartbeat, which lists no members."""
-    heartbeat_ms: builtins.int
+    heartbeat_ms: _builtins.int
     """The requested `heartbeat_ms`."""
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Member]: ...
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     def __init__(
         self,
         *,
-        members: collections.abc.Iterable[global___Member] | None = ...,
-        heartbeat: builtins.bool = ...,
-        heartbeat_ms: builtins.int = ...,
+        members: _abc.Iterable[Global___Member] | None = ...,
+        heartbeat: _builtins.bool = ...,
+        heartbeat_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["heartbeat", b"heartbeat", "heartbeat_ms", b"heartbeat_ms", "members", b"members"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat", b"heartbeat", "heartbeat_ms", b"heartbeat_ms", "members", b"members"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchMembersResponse = WatchMembersResponse
+Global___WatchMembersResponse: _TypeAlias = WatchMembersResponse  # noqa: Y015
 
-@typing.final
-class ListDecisionsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListDecisionsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ABOUT_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    SINCE_MS_FIELD_NUMBER: builtins.int
-    about: builtins.str
+    ABOUT_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    about: _builtins.str
     """The subject: a shard (`3`), a partition (`orders/3`), an event (`orders/3/17`), a service (`shop.Cart`), a node
     (`n1`), `registry`, or a call's trace ID (32 hex digits). To resolve an ambiguity, prefix it with `shard:`,
     `partition:`, `event:`, `node:`, `service:` or `call:`.
     """
-    namespace: builtins.str
+    namespace: _builtins.str
     """The namespace of the topic or service."""
-    since_ms: builtins.int
+    since_ms: _builtins.int
     """Returns only decisions since this Unix time in milliseconds. 0 returns all that the nodes still retain."""
     def __init__(
         self,
         *,
-        about: builtins.str = ...,
-        namespace: builtins.str = ...,
-        since_ms: builtins.int = ...,
+        about: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        since_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["about", b"about", "namespace", b"namespace", "since_ms", b"since_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "namespace", b"namespace", "since_ms", b"since_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListDecisionsRequest = ListDecisionsRequest
+Global___ListDecisionsRequest: _TypeAlias = ListDecisionsRequest  # noqa: Y015
 
-@typing.final
-class ListDecisionsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListDecisionsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NOW_FIELD_NUMBER: builtins.int
-    DECISIONS_FIELD_NUMBER: builtins.int
-    SILENT_FIELD_NUMBER: builtins.int
-    @property
-    def now(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    NOW_FIELD_NUMBER: _builtins.int
+    DECISIONS_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def now(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The current state, as human-readable sentences."""
 
-    @property
-    def decisions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Decision]:
+    @_builtins.property
+    def decisions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Decision]:
         """The newest 1,000 decisions, oldest first according to the nodes' clocks."""
 
-    @property
-    def silent(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def silent(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of members that did not respond. Decisions that only they recorded are missing."""
 
     def __init__(
         self,
         *,
-        now: collections.abc.Iterable[builtins.str] | None = ...,
-        decisions: collections.abc.Iterable[global___Decision] | None = ...,
-        silent: collections.abc.Iterable[builtins.str] | None = ...,
+        now: _abc.Iterable[_builtins.str] | None = ...,
+        decisions: _abc.Iterable[Global___Decision] | None = ...,
+        silent: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["decisions", b"decisions", "now", b"now", "silent", b"silent"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["decisions", b"decisions", "now", b"now", "silent", b"silent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListDecisionsResponse = ListDecisionsResponse
+Global___ListDecisionsResponse: _TypeAlias = ListDecisionsResponse  # noqa: Y015
 
-@typing.final
-class Decision(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Decision(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    AT_MS_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    TEXT_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    REGISTRY_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    METHOD_FIELD_NUMBER: builtins.int
-    TRACE_FIELD_NUMBER: builtins.int
-    at_ms: builtins.int
-    node: builtins.str
+    AT_MS_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    REGISTRY_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    TRACE_FIELD_NUMBER: _builtins.int
+    at_ms: _builtins.int
+    node: _builtins.str
     """Name of the node that made or observed the decision."""
-    text: builtins.str
+    text: _builtins.str
     """A human-readable description that starts with a verb, with `node` as its subject."""
-    registry: builtins.bool
+    registry: _builtins.bool
     """Whether the decision concerns the registry's Raft group."""
-    epoch: builtins.int
+    epoch: _builtins.int
     """The epoch of the single affected shard, or of the registry; 0 if not applicable."""
-    service: builtins.str
+    service: _builtins.str
     """The affected service."""
-    method: builtins.str
+    method: _builtins.str
     """For a call, its method."""
-    trace: builtins.str
+    trace: _builtins.str
     """For a call that is part of a trace, the trace ID."""
-    @property
-    def shards(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The affected shards. There are several if the node made the same decision for each within one second."""
 
     def __init__(
         self,
         *,
-        at_ms: builtins.int = ...,
-        node: builtins.str = ...,
-        text: builtins.str = ...,
-        shards: collections.abc.Iterable[builtins.int] | None = ...,
-        registry: builtins.bool = ...,
-        epoch: builtins.int = ...,
-        service: builtins.str = ...,
-        method: builtins.str = ...,
-        trace: builtins.str = ...,
+        at_ms: _builtins.int = ...,
+        node: _builtins.str = ...,
+        text: _builtins.str = ...,
+        shards: _abc.Iterable[_builtins.int] | None = ...,
+        registry: _builtins.bool = ...,
+        epoch: _builtins.int = ...,
+        service: _builtins.str = ...,
+        method: _builtins.str = ...,
+        trace: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["at_ms", b"at_ms", "epoch", b"epoch", "method", b"method", "node", b"node", "registry", b"registry", "service", b"service", "shards", b"shards", "text", b"text", "trace", b"trace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "epoch", b"epoch", "method", b"method", "node", b"node", "registry", b"registry", "service", b"service", "shards", b"shards", "text", b"text", "trace", b"trace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Decision = Decision
+Global___Decision: _TypeAlias = Decision  # noqa: Y015
 
-@typing.final
-class GetVersionRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class GetVersionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetVersionRequest = GetVersionRequest
+Global___GetVersionRequest: _TypeAlias = GetVersionRequest  # noqa: Y015
 
-@typing.final
-class Version(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Version(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    FEATURE_LEVEL_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    CLUSTER_ID_FIELD_NUMBER: builtins.int
-    version: builtins.str
-    feature_level: builtins.int
-    node: builtins.str
-    cluster_id: builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    version: _builtins.str
+    feature_level: _builtins.int
+    node: _builtins.str
+    cluster_id: _builtins.int
     def __init__(
         self,
         *,
-        version: builtins.str = ...,
-        feature_level: builtins.int = ...,
-        node: builtins.str = ...,
-        cluster_id: builtins.int = ...,
+        version: _builtins.str = ...,
+        feature_level: _builtins.int = ...,
+        node: _builtins.str = ...,
+        cluster_id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "feature_level", b"feature_level", "node", b"node", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "feature_level", b"feature_level", "node", b"node", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Version = Version
+Global___Version: _TypeAlias = Version  # noqa: Y015

@@ -3,408 +3,296 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.cluster_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import cluster_pb2 as _cluster_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class ClusterStub:
     """Inspects and manages cluster membership, shard placement and leadership."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    ListMembers: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.ListMembersRequest,
-        weft.v1.cluster_pb2.ListMembersResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> ClusterAsyncStub: ...
+    ListMembers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]
     """Lists the cluster's members, as seen by the responding node."""
-
-    GetStatus: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.GetStatusRequest,
-        weft.v1.cluster_pb2.ClusterStatus,
-    ]
+    GetStatus: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.ClusterStatus]
     """Returns a summary of cluster health. It covers shard ownership, replication and the registry leader."""
-
-    CheckNodeStop: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.CheckNodeStopRequest,
-        weft.v1.cluster_pb2.CheckNodeStopResponse,
-    ]
+    CheckNodeStop: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.CheckNodeStopRequest, _cluster_pb2.CheckNodeStopResponse]
     """Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
     are in sync with their leader count.
     """
-
-    ListShards: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.ListShardsRequest,
-        weft.v1.cluster_pb2.ListShardsResponse,
-    ]
+    ListShards: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListShardsRequest, _cluster_pb2.ListShardsResponse]
     """Lists all shards with their owners and replicas."""
-
-    TransferShard: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.TransferShardRequest,
-        weft.v1.cluster_pb2.TransferShardResponse,
-    ]
+    TransferShard: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TransferShardRequest, _cluster_pb2.TransferShardResponse]
     """Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
     leadership after an outage, until it loses the replica or Rebalance is called.
     """
-
-    MoveReplica: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.MoveReplicaRequest,
-        weft.v1.cluster_pb2.MoveReplicaResponse,
-    ]
+    MoveReplica: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.MoveReplicaRequest, _cluster_pb2.MoveReplicaResponse]
     """Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
     immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
     """
-
-    ConfigurePlacement: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.PlacementSettings,
-        weft.v1.cluster_pb2.PlacementSettings,
-    ]
+    ConfigurePlacement: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PlacementSettings, _cluster_pb2.PlacementSettings]
     """Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings."""
-
-    DrainNode: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.DrainNodeRequest,
-        weft.v1.cluster_pb2.DrainNodeResponse,
-    ]
+    DrainNode: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.DrainNodeRequest, _cluster_pb2.DrainNodeResponse]
     """Starts to drain a node. Its replicas, leaderships, registry vote and the instances it is home to move to other
     nodes. It keeps serving clients but is assigned nothing new until it is removed or the drain is undone. Returns
     immediately; ListMembers shows what the node still holds.
     """
-
-    RemoveNode: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.RemoveNodeRequest,
-        weft.v1.cluster_pb2.RemoveNodeResponse,
-    ]
+    RemoveNode: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveNodeRequest, _cluster_pb2.RemoveNodeResponse]
     """Permanently removes a node from the cluster. The node must be down, in which case its replicas are reassigned
     immediately, or fully drained, in which case it shuts down. Its data directory can never rejoin. The request is
     rejected if the node holds the last replica of a shard.
     """
-
-    Rebalance: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.RebalanceRequest,
-        weft.v1.cluster_pb2.RebalanceResponse,
-    ]
+    Rebalance: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RebalanceRequest, _cluster_pb2.RebalanceResponse]
     """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
     GetStatus shows the progress.
     """
-
-    StartScrub: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.StartScrubRequest,
-        weft.v1.cluster_pb2.StartScrubResponse,
-    ]
+    StartScrub: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StartScrubRequest, _cluster_pb2.StartScrubResponse]
     """Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
     immediately; ListScrubs shows the progress and the result.
     """
-
-    ListScrubs: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.ListScrubsRequest,
-        weft.v1.cluster_pb2.ListScrubsResponse,
-    ]
+    ListScrubs: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListScrubsRequest, _cluster_pb2.ListScrubsResponse]
     """Returns the progress and the result of the nodes' latest scrubs."""
-
-    FinalizeUpgrade: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.FinalizeUpgradeRequest,
-        weft.v1.cluster_pb2.FinalizeUpgradeResponse,
-    ]
+    FinalizeUpgrade: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.FinalizeUpgradeRequest, _cluster_pb2.FinalizeUpgradeResponse]
     """Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can
     no longer join.
     """
-
-    WatchMembers: grpc.UnaryStreamMultiCallable[
-        weft.v1.cluster_pb2.WatchMembersRequest,
-        weft.v1.cluster_pb2.WatchMembersResponse,
-    ]
+    WatchMembers: _grpc.UnaryStreamMultiCallable[_cluster_pb2.WatchMembersRequest, _cluster_pb2.WatchMembersResponse]
     """Streams the client addresses of live nodes. Sends the current list immediately, and again after each change."""
-
-    ListDecisions: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.ListDecisionsRequest,
-        weft.v1.cluster_pb2.ListDecisionsResponse,
-    ]
+    ListDecisions: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListDecisionsRequest, _cluster_pb2.ListDecisionsResponse]
     """Explains recent decisions about a shard, partition, service, node or call. Returns the decisions that live nodes
     have recorded, and the current state.
     """
-
-    GetVersion: grpc.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.GetVersionRequest,
-        weft.v1.cluster_pb2.Version,
-    ]
+    GetVersion: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetVersionRequest, _cluster_pb2.Version]
     """Returns the responding node's version and feature level."""
 
-class ClusterAsyncStub:
+@_typing.type_check_only
+class ClusterAsyncStub(ClusterStub):
     """Inspects and manages cluster membership, shard placement and leadership."""
 
-    ListMembers: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.ListMembersRequest,
-        weft.v1.cluster_pb2.ListMembersResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    ListMembers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListMembersRequest, _cluster_pb2.ListMembersResponse]  # type: ignore[assignment]
     """Lists the cluster's members, as seen by the responding node."""
-
-    GetStatus: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.GetStatusRequest,
-        weft.v1.cluster_pb2.ClusterStatus,
-    ]
+    GetStatus: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.ClusterStatus]  # type: ignore[assignment]
     """Returns a summary of cluster health. It covers shard ownership, replication and the registry leader."""
-
-    CheckNodeStop: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.CheckNodeStopRequest,
-        weft.v1.cluster_pb2.CheckNodeStopResponse,
-    ]
+    CheckNodeStop: _aio.UnaryUnaryMultiCallable[_cluster_pb2.CheckNodeStopRequest, _cluster_pb2.CheckNodeStopResponse]  # type: ignore[assignment]
     """Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
     are in sync with their leader count.
     """
-
-    ListShards: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.ListShardsRequest,
-        weft.v1.cluster_pb2.ListShardsResponse,
-    ]
+    ListShards: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListShardsRequest, _cluster_pb2.ListShardsResponse]  # type: ignore[assignment]
     """Lists all shards with their owners and replicas."""
-
-    TransferShard: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.TransferShardRequest,
-        weft.v1.cluster_pb2.TransferShardResponse,
-    ]
+    TransferShard: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TransferShardRequest, _cluster_pb2.TransferShardResponse]  # type: ignore[assignment]
     """Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
     leadership after an outage, until it loses the replica or Rebalance is called.
     """
-
-    MoveReplica: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.MoveReplicaRequest,
-        weft.v1.cluster_pb2.MoveReplicaResponse,
-    ]
+    MoveReplica: _aio.UnaryUnaryMultiCallable[_cluster_pb2.MoveReplicaRequest, _cluster_pb2.MoveReplicaResponse]  # type: ignore[assignment]
     """Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
     immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
     """
-
-    ConfigurePlacement: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.PlacementSettings,
-        weft.v1.cluster_pb2.PlacementSettings,
-    ]
+    ConfigurePlacement: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PlacementSettings, _cluster_pb2.PlacementSettings]  # type: ignore[assignment]
     """Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings."""
-
-    DrainNode: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.DrainNodeRequest,
-        weft.v1.cluster_pb2.DrainNodeResponse,
-    ]
+    DrainNode: _aio.UnaryUnaryMultiCallable[_cluster_pb2.DrainNodeRequest, _cluster_pb2.DrainNodeResponse]  # type: ignore[assignment]
     """Starts to drain a node. Its replicas, leaderships, registry vote and the instances it is home to move to other
     nodes. It keeps serving clients but is assigned nothing new until it is removed or the drain is undone. Returns
     immediately; ListMembers shows what the node still holds.
     """
-
-    RemoveNode: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.RemoveNodeRequest,
-        weft.v1.cluster_pb2.RemoveNodeResponse,
-    ]
+    RemoveNode: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveNodeRequest, _cluster_pb2.RemoveNodeResponse]  # type: ignore[assignment]
     """Permanently removes a node from the cluster. The node must be down, in which case its replicas are reassigned
     immediately, or fully drained, in which case it shuts down. Its data directory can never rejoin. The request is
     rejected if the node holds the last replica of a shard.
     """
-
-    Rebalance: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.RebalanceRequest,
-        weft.v1.cluster_pb2.RebalanceResponse,
-    ]
+    Rebalance: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RebalanceRequest, _cluster_pb2.RebalanceResponse]  # type: ignore[assignment]
     """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
     GetStatus shows the progress.
     """
-
-    StartScrub: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.StartScrubRequest,
-        weft.v1.cluster_pb2.StartScrubResponse,
-    ]
+    StartScrub: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StartScrubRequest, _cluster_pb2.StartScrubResponse]  # type: ignore[assignment]
     """Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
     immediately; ListScrubs shows the progress and the result.
     """
-
-    ListScrubs: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.ListScrubsRequest,
-        weft.v1.cluster_pb2.ListScrubsResponse,
-    ]
+    ListScrubs: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListScrubsRequest, _cluster_pb2.ListScrubsResponse]  # type: ignore[assignment]
     """Returns the progress and the result of the nodes' latest scrubs."""
-
-    FinalizeUpgrade: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.FinalizeUpgradeRequest,
-        weft.v1.cluster_pb2.FinalizeUpgradeResponse,
-    ]
+    FinalizeUpgrade: _aio.UnaryUnaryMultiCallable[_cluster_pb2.FinalizeUpgradeRequest, _cluster_pb2.FinalizeUpgradeResponse]  # type: ignore[assignment]
     """Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can
     no longer join.
     """
-
-    WatchMembers: grpc.aio.UnaryStreamMultiCallable[
-        weft.v1.cluster_pb2.WatchMembersRequest,
-        weft.v1.cluster_pb2.WatchMembersResponse,
-    ]
+    WatchMembers: _aio.UnaryStreamMultiCallable[_cluster_pb2.WatchMembersRequest, _cluster_pb2.WatchMembersResponse]  # type: ignore[assignment]
     """Streams the client addresses of live nodes. Sends the current list immediately, and again after each change."""
-
-    ListDecisions: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.ListDecisionsRequest,
-        weft.v1.cluster_pb2.ListDecisionsResponse,
-    ]
+    ListDecisions: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListDecisionsRequest, _cluster_pb2.ListDecisionsResponse]  # type: ignore[assignment]
     """Explains recent decisions about a shard, partition, service, node or call. Returns the decisions that live nodes
     have recorded, and the current state.
     """
-
-    GetVersion: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.cluster_pb2.GetVersionRequest,
-        weft.v1.cluster_pb2.Version,
-    ]
+    GetVersion: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetVersionRequest, _cluster_pb2.Version]  # type: ignore[assignment]
     """Returns the responding node's version and feature level."""
 
-class ClusterServicer(metaclass=abc.ABCMeta):
+class ClusterServicer(metaclass=_abc_1.ABCMeta):
     """Inspects and manages cluster membership, shard placement and leadership."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListMembers(
         self,
-        request: weft.v1.cluster_pb2.ListMembersRequest,
+        request: _cluster_pb2.ListMembersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.ListMembersResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.ListMembersResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ListMembersResponse, _abc.Awaitable[_cluster_pb2.ListMembersResponse]]:
         """Lists the cluster's members, as seen by the responding node."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetStatus(
         self,
-        request: weft.v1.cluster_pb2.GetStatusRequest,
+        request: _cluster_pb2.GetStatusRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.ClusterStatus, collections.abc.Awaitable[weft.v1.cluster_pb2.ClusterStatus]]:
+    ) -> _typing.Union[_cluster_pb2.ClusterStatus, _abc.Awaitable[_cluster_pb2.ClusterStatus]]:
         """Returns a summary of cluster health. It covers shard ownership, replication and the registry leader."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CheckNodeStop(
         self,
-        request: weft.v1.cluster_pb2.CheckNodeStopRequest,
+        request: _cluster_pb2.CheckNodeStopRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.CheckNodeStopResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.CheckNodeStopResponse]]:
+    ) -> _typing.Union[_cluster_pb2.CheckNodeStopResponse, _abc.Awaitable[_cluster_pb2.CheckNodeStopResponse]]:
         """Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
         are in sync with their leader count.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListShards(
         self,
-        request: weft.v1.cluster_pb2.ListShardsRequest,
+        request: _cluster_pb2.ListShardsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.ListShardsResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.ListShardsResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ListShardsResponse, _abc.Awaitable[_cluster_pb2.ListShardsResponse]]:
         """Lists all shards with their owners and replicas."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def TransferShard(
         self,
-        request: weft.v1.cluster_pb2.TransferShardRequest,
+        request: _cluster_pb2.TransferShardRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.TransferShardResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.TransferShardResponse]]:
+    ) -> _typing.Union[_cluster_pb2.TransferShardResponse, _abc.Awaitable[_cluster_pb2.TransferShardResponse]]:
         """Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
         leadership after an outage, until it loses the replica or Rebalance is called.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def MoveReplica(
         self,
-        request: weft.v1.cluster_pb2.MoveReplicaRequest,
+        request: _cluster_pb2.MoveReplicaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.MoveReplicaResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.MoveReplicaResponse]]:
+    ) -> _typing.Union[_cluster_pb2.MoveReplicaResponse, _abc.Awaitable[_cluster_pb2.MoveReplicaResponse]]:
         """Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
         immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ConfigurePlacement(
         self,
-        request: weft.v1.cluster_pb2.PlacementSettings,
+        request: _cluster_pb2.PlacementSettings,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.PlacementSettings, collections.abc.Awaitable[weft.v1.cluster_pb2.PlacementSettings]]:
+    ) -> _typing.Union[_cluster_pb2.PlacementSettings, _abc.Awaitable[_cluster_pb2.PlacementSettings]]:
         """Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DrainNode(
         self,
-        request: weft.v1.cluster_pb2.DrainNodeRequest,
+        request: _cluster_pb2.DrainNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.DrainNodeResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.DrainNodeResponse]]:
+    ) -> _typing.Union[_cluster_pb2.DrainNodeResponse, _abc.Awaitable[_cluster_pb2.DrainNodeResponse]]:
         """Starts to drain a node. Its replicas, leaderships, registry vote and the instances it is home to move to other
         nodes. It keeps serving clients but is assigned nothing new until it is removed or the drain is undone. Returns
         immediately; ListMembers shows what the node still holds.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RemoveNode(
         self,
-        request: weft.v1.cluster_pb2.RemoveNodeRequest,
+        request: _cluster_pb2.RemoveNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.RemoveNodeResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.RemoveNodeResponse]]:
+    ) -> _typing.Union[_cluster_pb2.RemoveNodeResponse, _abc.Awaitable[_cluster_pb2.RemoveNodeResponse]]:
         """Permanently removes a node from the cluster. The node must be down, in which case its replicas are reassigned
         immediately, or fully drained, in which case it shuts down. Its data directory can never rejoin. The request is
         rejected if the node holds the last replica of a shard.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Rebalance(
         self,
-        request: weft.v1.cluster_pb2.RebalanceRequest,
+        request: _cluster_pb2.RebalanceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.RebalanceResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.RebalanceResponse]]:
+    ) -> _typing.Union[_cluster_pb2.RebalanceResponse, _abc.Awaitable[_cluster_pb2.RebalanceResponse]]:
         """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
         GetStatus shows the progress.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def StartScrub(
         self,
-        request: weft.v1.cluster_pb2.StartScrubRequest,
+        request: _cluster_pb2.StartScrubRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.StartScrubResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.StartScrubResponse]]:
+    ) -> _typing.Union[_cluster_pb2.StartScrubResponse, _abc.Awaitable[_cluster_pb2.StartScrubResponse]]:
         """Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
         immediately; ListScrubs shows the progress and the result.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListScrubs(
         self,
-        request: weft.v1.cluster_pb2.ListScrubsRequest,
+        request: _cluster_pb2.ListScrubsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.ListScrubsResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.ListScrubsResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ListScrubsResponse, _abc.Awaitable[_cluster_pb2.ListScrubsResponse]]:
         """Returns the progress and the result of the nodes' latest scrubs."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def FinalizeUpgrade(
         self,
-        request: weft.v1.cluster_pb2.FinalizeUpgradeRequest,
+        request: _cluster_pb2.FinalizeUpgradeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.FinalizeUpgradeResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.FinalizeUpgradeResponse]]:
+    ) -> _typing.Union[_cluster_pb2.FinalizeUpgradeResponse, _abc.Awaitable[_cluster_pb2.FinalizeUpgradeResponse]]:
         """Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can
         no longer join.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def WatchMembers(
         self,
-        request: weft.v1.cluster_pb2.WatchMembersRequest,
+        request: _cluster_pb2.WatchMembersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[weft.v1.cluster_pb2.WatchMembersResponse], collections.abc.AsyncIterator[weft.v1.cluster_pb2.WatchMembersResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.WatchMembersResponse], _abc.AsyncIterator[_cluster_pb2.WatchMembersResponse]]:
         """Streams the client addresses of live nodes. Sends the current list immediately, and again after each change."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListDecisions(
         self,
-        request: weft.v1.cluster_pb2.ListDecisionsRequest,
+        request: _cluster_pb2.ListDecisionsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.ListDecisionsResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.ListDecisionsResponse]]:
+    ) -> _typing.Union[_cluster_pb2.ListDecisionsResponse, _abc.Awaitable[_cluster_pb2.ListDecisionsResponse]]:
         """Explains recent decisions about a shard, partition, service, node or call. Returns the decisions that live nodes
         have recorded, and the current state.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetVersion(
         self,
-        request: weft.v1.cluster_pb2.GetVersionRequest,
+        request: _cluster_pb2.GetVersionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.cluster_pb2.Version, collections.abc.Awaitable[weft.v1.cluster_pb2.Version]]:
+    ) -> _typing.Union[_cluster_pb2.Version, _abc.Awaitable[_cluster_pb2.Version]]:
         """Returns the responding node's version and feature level."""
 
-def add_ClusterServicer_to_server(servicer: ClusterServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_ClusterServicer_to_server(servicer: ClusterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,26 +3,26 @@
 isort:skip_file
 """
 
-import builtins
-import google.protobuf.descriptor
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _ErrorCode:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ErrorCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ErrorCode.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ErrorCodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorCode.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ERROR_CODE_UNSPECIFIED: _ErrorCode.ValueType  # 0
     ERROR_CODE_INVALID_ARGUMENT: _ErrorCode.ValueType  # 1
     """The request is invalid; the message names the rule that it violates."""
@@ -181,14 +181,14 @@ ERROR_CODE_CALL_IN_PROGRESS: ErrorCode.ValueType  # 33
 """An earlier call with the same idempotency key has not ended yet."""
 ERROR_CODE_IDEMPOTENCY_KEY_REUSED: ErrorCode.ValueType  # 34
 """The idempotency key was already used for a different request, or with other credentials."""
-global___ErrorCode = ErrorCode
+Global___ErrorCode: _TypeAlias = ErrorCode  # noqa: Y015
 
 class _Retry:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _RetryEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Retry.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _RetryEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Retry.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     RETRY_UNSPECIFIED: _Retry.ValueType  # 0
     RETRY_NEVER: _Retry.ValueType  # 1
     """Do not retry: the same request will fail again."""
@@ -207,43 +207,43 @@ RETRY_SAME: Retry.ValueType  # 2
 """Safe to retry: the request did not take effect."""
 RETRY_IF_IDEMPOTENT: Retry.ValueType  # 3
 """The outcome is unknown. Retry only if the request is idempotent, for example with an idempotent producer."""
-global___Retry = Retry
+Global___Retry: _TypeAlias = Retry  # noqa: Y015
 
-@typing.final
-class Error(google.protobuf.message.Message):
+@_typing.final
+class Error(_message.Message):
     """The error for one item, in a response that reports results for several."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CODE_FIELD_NUMBER: builtins.int
-    MESSAGE_FIELD_NUMBER: builtins.int
-    RETRY_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    LIMIT_MAX_FIELD_NUMBER: builtins.int
-    RETRY_AFTER_MS_FIELD_NUMBER: builtins.int
-    EVENT_INDEX_FIELD_NUMBER: builtins.int
-    LOST_FIELD_NUMBER: builtins.int
-    code: global___ErrorCode.ValueType
-    message: builtins.str
+    CODE_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    RETRY_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    LIMIT_MAX_FIELD_NUMBER: _builtins.int
+    RETRY_AFTER_MS_FIELD_NUMBER: _builtins.int
+    EVENT_INDEX_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    code: Global___ErrorCode.ValueType
+    message: _builtins.str
     """A human-readable sentence."""
-    retry: global___Retry.ValueType
-    owner: builtins.int
+    retry: Global___Retry.ValueType
+    owner: _builtins.int
     """With NOT_OWNER, the owner's node ID if it is known; otherwise 0."""
-    limit: builtins.str
+    limit: _builtins.str
     """With TOO_LARGE and OVERLOADED, the name of the limit: its configuration key if it has one, such as
     `events.publish_bytes_max`. Empty if the limit has no name.
     """
-    limit_max: builtins.int
+    limit_max: _builtins.int
     """The value of that limit; 0 if the limit has no name."""
-    retry_after_ms: builtins.int
+    retry_after_ms: _builtins.int
     """With OVERLOADED or an open circuit breaker, the number of milliseconds until a retry can succeed, if that is known;
     otherwise 0.
     """
-    event_index: builtins.int
+    event_index: _builtins.int
     """If one event caused the rejection of a whole batch, its zero-based index."""
-    @property
-    def lost(self) -> global___LostEvents:
+    @_builtins.property
+    def lost(self) -> Global___LostEvents:
         """With CORRUPT, the requested events of which no replica has an intact copy. In a gRPC status, the ErrorInfo has them
         as the metadata `lost_partition`, `lost_first`, `lost_last` and `next_page_token`.
         """
@@ -251,47 +251,55 @@ class Error(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        code: global___ErrorCode.ValueType = ...,
-        message: builtins.str = ...,
-        retry: global___Retry.ValueType = ...,
-        owner: builtins.int = ...,
-        limit: builtins.str = ...,
-        limit_max: builtins.int = ...,
-        retry_after_ms: builtins.int = ...,
-        event_index: builtins.int | None = ...,
-        lost: global___LostEvents | None = ...,
+        code: Global___ErrorCode.ValueType = ...,
+        message: _builtins.str = ...,
+        retry: Global___Retry.ValueType = ...,
+        owner: _builtins.int = ...,
+        limit: _builtins.str = ...,
+        limit_max: _builtins.int = ...,
+        retry_after_ms: _builtins.int = ...,
+        event_index: _builtins.int | None = ...,
+        lost: Global___LostEvents | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_event_index", b"_event_index", "event_index", b"event_index", "lost", b"lost"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_event_index", b"_event_index", "code", b"code", "event_index", b"event_index", "limit", b"limit", "limit_max", b"limit_max", "lost", b"lost", "message", b"message", "owner", b"owner", "retry", b"retry", "retry_after_ms", b"retry_after_ms"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_event_index", b"_event_index"]) -> typing.Literal["event_index"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_event_index", b"_event_index", "event_index", b"event_index", "lost", b"lost"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_event_index", b"_event_index", "code", b"code", "event_index", b"event_index", "limit", b"limit", "limit_max", b"limit_max", "lost", b"lost", "message", b"message", "owner", b"owner", "retry", b"retry", "retry_after_ms", b"retry_after_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__event_index: _TypeAlias = _typing.Literal["event_index"]  # noqa: Y015
+    _WhichOneofArgType__event_index: _TypeAlias = _typing.Literal["_event_index", b"_event_index"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__event_index) -> _WhichOneofReturnType__event_index | None: ...
 
-global___Error = Error
+Global___Error: _TypeAlias = Error  # noqa: Y015
 
-@typing.final
-class LostEvents(google.protobuf.message.Message):
+@_typing.final
+class LostEvents(_message.Message):
     """Consecutive events of a partition that cannot be read."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    FIRST_FIELD_NUMBER: builtins.int
-    LAST_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    first: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    FIRST_FIELD_NUMBER: _builtins.int
+    LAST_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    first: _builtins.int
     """The first offset, or the first ticket if the request reads delayed events."""
-    last: builtins.int
+    last: _builtins.int
     """The last offset or ticket."""
-    next_page_token: builtins.str
+    next_page_token: _builtins.str
     """In the error of a list, the `page_token` at which the list continues."""
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        first: builtins.int = ...,
-        last: builtins.int = ...,
-        next_page_token: builtins.str = ...,
+        partition: _builtins.int = ...,
+        first: _builtins.int = ...,
+        last: _builtins.int = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first", b"first", "last", b"last", "next_page_token", b"next_page_token", "partition", b"partition"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first", b"first", "last", b"last", "next_page_token", b"next_page_token", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LostEvents = LostEvents
+Global___LostEvents: _TypeAlias = LostEvents  # noqa: Y015

@@ -3,29 +3,29 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from weft.v1 import errors_pb2 as _errors_pb2
+import builtins as _builtins
 import sys
-import typing
-import weft.v1.errors_pb2
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Partitioner:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _PartitionerEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Partitioner.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _PartitionerEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Partitioner.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     PARTITIONER_UNSPECIFIED: _Partitioner.ValueType  # 0
     """Selects the default, WEFT."""
     PARTITIONER_WEFT: _Partitioner.ValueType  # 1
@@ -42,14 +42,14 @@ PARTITIONER_WEFT: Partitioner.ValueType  # 1
 """The jump consistent hash of XXH3-64(key)."""
 PARTITIONER_MURMUR2: Partitioner.ValueType  # 2
 """`(murmur2(key) & 0x7fffffff) % partitions`, as in Kafka's Java client."""
-global___Partitioner = Partitioner
+Global___Partitioner: _TypeAlias = Partitioner  # noqa: Y015
 
 class _GroupOrder:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _GroupOrderEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_GroupOrder.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _GroupOrderEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_GroupOrder.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     GROUP_ORDER_UNSPECIFIED: _GroupOrder.ValueType  # 0
     GROUP_ORDER_KEYED: _GroupOrder.ValueType  # 1
     """Events with the same key are delivered one at a time, in order."""
@@ -64,14 +64,14 @@ GROUP_ORDER_KEYED: GroupOrder.ValueType  # 1
 """Events with the same key are delivered one at a time, in order."""
 GROUP_ORDER_NONE: GroupOrder.ValueType  # 2
 """Events are delivered without waiting for each other."""
-global___GroupOrder = GroupOrder
+Global___GroupOrder: _TypeAlias = GroupOrder  # noqa: Y015
 
 class _Settlement:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _SettlementEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Settlement.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _SettlementEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Settlement.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     SETTLEMENT_UNSPECIFIED: _Settlement.ValueType  # 0
     SETTLEMENT_SKIP: _Settlement.ValueType  # 1
     """Marks the events as acked, even if a consumer is processing them."""
@@ -113,14 +113,14 @@ SETTLEMENT_PARK: Settlement.ValueType  # 5
 """Dead-letters running and retrying events. A consumer that is processing one is not interrupted. Other events are
 ignored.
 """
-global___Settlement = Settlement
+Global___Settlement: _TypeAlias = Settlement  # noqa: Y015
 
 class _Ack:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _AckEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Ack.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _AckEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Ack.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ACK_UNSPECIFIED: _Ack.ValueType  # 0
     """Selects the default, COMMITTED."""
     ACK_ACCEPTED: _Ack.ValueType  # 1
@@ -145,14 +145,14 @@ ACK_HANDLED: Ack.ValueType  # 3
 """Consumer groups have handled the event: the groups named in the request, or all groups that the topic has when the
 event is stored.
 """
-global___Ack = Ack
+Global___Ack: _TypeAlias = Ack  # noqa: Y015
 
 class _HandledAs:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _HandledAsEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_HandledAs.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _HandledAsEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HandledAs.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     HANDLED_AS_UNSPECIFIED: _HandledAs.ValueType  # 0
     HANDLED_AS_ACKED: _HandledAs.ValueType  # 1
     """A consumer acked the event, or an operator skipped it."""
@@ -174,14 +174,14 @@ HANDLED_AS_EXPIRED: HandledAs.ValueType  # 3
 """The event expired before it was handled."""
 HANDLED_AS_DELETED: HandledAs.ValueType  # 4
 """The group was deleted before it handled the event."""
-global___HandledAs = HandledAs
+Global___HandledAs: _TypeAlias = HandledAs  # noqa: Y015
 
 class _Compression:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _CompressionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Compression.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _CompressionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Compression.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     COMPRESSION_NONE: _Compression.ValueType  # 0
     COMPRESSION_LZ4: _Compression.ValueType  # 1
     """One block in the LZ4 block format."""
@@ -196,14 +196,14 @@ COMPRESSION_LZ4: Compression.ValueType  # 1
 """One block in the LZ4 block format."""
 COMPRESSION_ZSTD: Compression.ValueType  # 2
 """One Zstandard frame (RFC 8878), without a dictionary."""
-global___Compression = Compression
+Global___Compression: _TypeAlias = Compression  # noqa: Y015
 
 class _StartAt:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _StartAtEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_StartAt.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _StartAtEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_StartAt.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     START_AT_UNSPECIFIED: _StartAt.ValueType  # 0
     """Selects the default: EARLIEST for groups, NOW for observers."""
     START_AT_EARLIEST: _StartAt.ValueType  # 1
@@ -225,79 +225,83 @@ START_AT_LAST: StartAt.ValueType  # 4
 """Observers only: starts with the last `offset` events of each partition."""
 START_AT_TIME: StartAt.ValueType  # 5
 """For observers and seeks: starts at the first event of each partition stored at or after `time_ms`."""
-global___StartAt = StartAt
+Global___StartAt: _TypeAlias = StartAt  # noqa: Y015
 
-@typing.final
-class Topic(google.protobuf.message.Message):
+@_typing.final
+class Topic(_message.Message):
     """A topic, as stored in the registry (the cluster metadata store)."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class KafkaSettingsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class KafkaSettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    ID_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    EVENT_BYTES_MAX_FIELD_NUMBER: builtins.int
-    POOL_FIELD_NUMBER: builtins.int
-    CREATED_MS_FIELD_NUMBER: builtins.int
-    DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
-    RETENTION_FIELD_NUMBER: builtins.int
-    PARTITIONER_FIELD_NUMBER: builtins.int
-    EARLIER_PARTITIONS_FIELD_NUMBER: builtins.int
-    EVENT_BYTES_PEAK_FIELD_NUMBER: builtins.int
-    KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
-    MIRROR_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    EVENT_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    POOL_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    DEDUP_WINDOW_MS_FIELD_NUMBER: _builtins.int
+    RETENTION_FIELD_NUMBER: _builtins.int
+    PARTITIONER_FIELD_NUMBER: _builtins.int
+    EARLIER_PARTITIONS_FIELD_NUMBER: _builtins.int
+    EVENT_BYTES_PEAK_FIELD_NUMBER: _builtins.int
+    KAFKA_SETTINGS_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """Assigned by the registry and never reused."""
-    name: builtins.str
+    name: _builtins.str
     """1 to 249 characters from `a-z A-Z 0-9 . _ -`."""
-    namespace: builtins.str
+    namespace: _builtins.str
     """The topic's namespace; "default" unless another was specified."""
-    partitions: builtins.int
+    partitions: _builtins.int
     """Number of partitions: 1 to 1,024."""
-    event_bytes_max: builtins.int
+    event_bytes_max: _builtins.int
     """Maximum size of an encoded event, in bytes. Defaults to 1 MiB; at most 8 MiB."""
-    pool: builtins.str
+    pool: _builtins.str
     """The shard pool that stores the topic."""
-    created_ms: builtins.int
+    created_ms: _builtins.int
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
-    dedup_window_ms: builtins.int
+    dedup_window_ms: _builtins.int
     """Deduplication window in milliseconds; 0 disables deduplication. An event with the same `source` and `id` as one
     stored in the same partition within the window is not stored again, and gets the original receipt. Events without
     an `id` are always stored.
     """
-    partitioner: global___Partitioner.ValueType
+    partitioner: Global___Partitioner.ValueType
     """The function that maps keys to partitions. UNSPECIFIED means WEFT."""
-    event_bytes_peak: builtins.int
+    event_bytes_peak: _builtins.int
     """If `event_bytes_max` was lowered, its highest value, which stored events can still have. Otherwise 0."""
-    mirror: builtins.str
+    mirror: _builtins.str
     """The name of the mirror that writes the topic, which is read-only until the mirror is promoted. Usually empty."""
-    @property
-    def retention(self) -> global___Retention:
+    @_builtins.property
+    def retention(self) -> Global___Retention:
         """The retention policy. If absent, events are kept forever."""
 
-    @property
-    def earlier_partitions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def earlier_partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The partition counts that the topic had before partitions were added, in ascending order."""
 
-    @property
-    def kafka_settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def kafka_settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The settings that Kafka clients have set, by their Kafka names. Those with a counterpart in this message are only a
         record of the request. Of the others, only `message.timestamp.type` has an effect.
         """
@@ -305,1084 +309,1247 @@ class Topic(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        partitions: builtins.int = ...,
-        event_bytes_max: builtins.int = ...,
-        pool: builtins.str = ...,
-        created_ms: builtins.int = ...,
-        dedup_window_ms: builtins.int = ...,
-        retention: global___Retention | None = ...,
-        partitioner: global___Partitioner.ValueType = ...,
-        earlier_partitions: collections.abc.Iterable[builtins.int] | None = ...,
-        event_bytes_peak: builtins.int = ...,
-        kafka_settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        mirror: builtins.str = ...,
+        id: _builtins.int = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        partitions: _builtins.int = ...,
+        event_bytes_max: _builtins.int = ...,
+        pool: _builtins.str = ...,
+        created_ms: _builtins.int = ...,
+        dedup_window_ms: _builtins.int = ...,
+        retention: Global___Retention | None = ...,
+        partitioner: Global___Partitioner.ValueType = ...,
+        earlier_partitions: _abc.Iterable[_builtins.int] | None = ...,
+        event_bytes_peak: _builtins.int = ...,
+        kafka_settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        mirror: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created_ms", b"created_ms", "dedup_window_ms", b"dedup_window_ms", "earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "event_bytes_peak", b"event_bytes_peak", "id", b"id", "kafka_settings", b"kafka_settings", "mirror", b"mirror", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "pool", b"pool", "retention", b"retention"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["retention", b"retention"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "dedup_window_ms", b"dedup_window_ms", "earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "event_bytes_peak", b"event_bytes_peak", "id", b"id", "kafka_settings", b"kafka_settings", "mirror", b"mirror", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "pool", b"pool", "retention", b"retention"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Topic = Topic
+Global___Topic: _TypeAlias = Topic  # noqa: Y015
 
-@typing.final
-class Retention(google.protobuf.message.Message):
+@_typing.final
+class Retention(_message.Message):
     """A retention policy. An event is deleted as soon as any one rule allows it. Events are deleted in order and in whole
     segments, so some stay longer than the rule requires; only compaction deletes individual events. Parked
     (dead-lettered) events stay in their dead-letter topic. In a request, absent fields are left unchanged.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    AGE_MS_FIELD_NUMBER: builtins.int
-    PARTITION_BYTES_FIELD_NUMBER: builtins.int
-    ACKED_FIELD_NUMBER: builtins.int
-    COMPACTED_FIELD_NUMBER: builtins.int
-    COMPACT_AFTER_MS_FIELD_NUMBER: builtins.int
-    TOMBSTONES_MS_FIELD_NUMBER: builtins.int
-    COMPACT_WITHIN_MS_FIELD_NUMBER: builtins.int
-    age_ms: builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    PARTITION_BYTES_FIELD_NUMBER: _builtins.int
+    ACKED_FIELD_NUMBER: _builtins.int
+    COMPACTED_FIELD_NUMBER: _builtins.int
+    COMPACT_AFTER_MS_FIELD_NUMBER: _builtins.int
+    TOMBSTONES_MS_FIELD_NUMBER: _builtins.int
+    COMPACT_WITHIN_MS_FIELD_NUMBER: _builtins.int
+    age_ms: _builtins.int
     """Maximum age of an event, in milliseconds: 1,000 to 315,360,000,000 (10 years). 0, the default, means no limit."""
-    partition_bytes: builtins.int
+    partition_bytes: _builtins.int
     """Maximum size of a partition, in bytes: at least 65,536. 0, the default, means no limit."""
-    acked: builtins.bool
+    acked: _builtins.bool
     """Deletes events once all of the topic's groups have handled them. Deletes nothing while the topic has no group.
     Defaults to false.
     """
-    compacted: builtins.bool
+    compacted: _builtins.bool
     """Enables log compaction, which keeps the newest event of each key. New events without a key are rejected; those
     already stored are kept. A tombstone (an event of type `weft.tombstone` with a key and no data) deletes its key,
     and is itself deleted later. Defaults to false.
     """
-    compact_after_ms: builtins.int
+    compact_after_ms: _builtins.int
     """Minimum age of an event before compaction may delete it, in milliseconds: at most 315,360,000,000 (10 years).
     Defaults to 0, no minimum.
     """
-    tombstones_ms: builtins.int
+    tombstones_ms: _builtins.int
     """How long compaction keeps a tombstone so that readers can see it, in milliseconds: 1,000 to 315,360,000,000. 0, the
     default, means one day.
     """
-    compact_within_ms: builtins.int
+    compact_within_ms: _builtins.int
     """Time after which an event is compacted even if little new data has arrived, in milliseconds: 1,000 to
     315,360,000,000, and at least `compact_after_ms`. 0, the default, means about one day after `compact_after_ms`.
     """
     def __init__(
         self,
         *,
-        age_ms: builtins.int | None = ...,
-        partition_bytes: builtins.int | None = ...,
-        acked: builtins.bool | None = ...,
-        compacted: builtins.bool | None = ...,
-        compact_after_ms: builtins.int | None = ...,
-        tombstones_ms: builtins.int | None = ...,
-        compact_within_ms: builtins.int | None = ...,
+        age_ms: _builtins.int | None = ...,
+        partition_bytes: _builtins.int | None = ...,
+        acked: _builtins.bool | None = ...,
+        compacted: _builtins.bool | None = ...,
+        compact_after_ms: _builtins.int | None = ...,
+        tombstones_ms: _builtins.int | None = ...,
+        compact_within_ms: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_acked", b"_acked", "_age_ms", b"_age_ms", "_compact_after_ms", b"_compact_after_ms", "_compact_within_ms", b"_compact_within_ms", "_compacted", b"_compacted", "_partition_bytes", b"_partition_bytes", "_tombstones_ms", b"_tombstones_ms", "acked", b"acked", "age_ms", b"age_ms", "compact_after_ms", b"compact_after_ms", "compact_within_ms", b"compact_within_ms", "compacted", b"compacted", "partition_bytes", b"partition_bytes", "tombstones_ms", b"tombstones_ms"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_acked", b"_acked", "_age_ms", b"_age_ms", "_compact_after_ms", b"_compact_after_ms", "_compact_within_ms", b"_compact_within_ms", "_compacted", b"_compacted", "_partition_bytes", b"_partition_bytes", "_tombstones_ms", b"_tombstones_ms", "acked", b"acked", "age_ms", b"age_ms", "compact_after_ms", b"compact_after_ms", "compact_within_ms", b"compact_within_ms", "compacted", b"compacted", "partition_bytes", b"partition_bytes", "tombstones_ms", b"tombstones_ms"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_acked", b"_acked"]) -> typing.Literal["acked"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_age_ms", b"_age_ms"]) -> typing.Literal["age_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_compact_after_ms", b"_compact_after_ms"]) -> typing.Literal["compact_after_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_compact_within_ms", b"_compact_within_ms"]) -> typing.Literal["compact_within_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_compacted", b"_compacted"]) -> typing.Literal["compacted"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_partition_bytes", b"_partition_bytes"]) -> typing.Literal["partition_bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_tombstones_ms", b"_tombstones_ms"]) -> typing.Literal["tombstones_ms"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_acked", b"_acked", "_age_ms", b"_age_ms", "_compact_after_ms", b"_compact_after_ms", "_compact_within_ms", b"_compact_within_ms", "_compacted", b"_compacted", "_partition_bytes", b"_partition_bytes", "_tombstones_ms", b"_tombstones_ms", "acked", b"acked", "age_ms", b"age_ms", "compact_after_ms", b"compact_after_ms", "compact_within_ms", b"compact_within_ms", "compacted", b"compacted", "partition_bytes", b"partition_bytes", "tombstones_ms", b"tombstones_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_acked", b"_acked", "_age_ms", b"_age_ms", "_compact_after_ms", b"_compact_after_ms", "_compact_within_ms", b"_compact_within_ms", "_compacted", b"_compacted", "_partition_bytes", b"_partition_bytes", "_tombstones_ms", b"_tombstones_ms", "acked", b"acked", "age_ms", b"age_ms", "compact_after_ms", b"compact_after_ms", "compact_within_ms", b"compact_within_ms", "compacted", b"compacted", "partition_bytes", b"partition_bytes", "tombstones_ms", b"tombstones_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__acked: _TypeAlias = _typing.Literal["acked"]  # noqa: Y015
+    _WhichOneofArgType__acked: _TypeAlias = _typing.Literal["_acked", b"_acked"]  # noqa: Y015
+    _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
+    _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015
+    _WhichOneofReturnType__compact_after_ms: _TypeAlias = _typing.Literal["compact_after_ms"]  # noqa: Y015
+    _WhichOneofArgType__compact_after_ms: _TypeAlias = _typing.Literal["_compact_after_ms", b"_compact_after_ms"]  # noqa: Y015
+    _WhichOneofReturnType__compact_within_ms: _TypeAlias = _typing.Literal["compact_within_ms"]  # noqa: Y015
+    _WhichOneofArgType__compact_within_ms: _TypeAlias = _typing.Literal["_compact_within_ms", b"_compact_within_ms"]  # noqa: Y015
+    _WhichOneofReturnType__compacted: _TypeAlias = _typing.Literal["compacted"]  # noqa: Y015
+    _WhichOneofArgType__compacted: _TypeAlias = _typing.Literal["_compacted", b"_compacted"]  # noqa: Y015
+    _WhichOneofReturnType__partition_bytes: _TypeAlias = _typing.Literal["partition_bytes"]  # noqa: Y015
+    _WhichOneofArgType__partition_bytes: _TypeAlias = _typing.Literal["_partition_bytes", b"_partition_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__tombstones_ms: _TypeAlias = _typing.Literal["tombstones_ms"]  # noqa: Y015
+    _WhichOneofArgType__tombstones_ms: _TypeAlias = _typing.Literal["_tombstones_ms", b"_tombstones_ms"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__acked) -> _WhichOneofReturnType__acked | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__age_ms) -> _WhichOneofReturnType__age_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__compact_after_ms) -> _WhichOneofReturnType__compact_after_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__compact_within_ms) -> _WhichOneofReturnType__compact_within_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__compacted) -> _WhichOneofReturnType__compacted | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__partition_bytes) -> _WhichOneofReturnType__partition_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__tombstones_ms) -> _WhichOneofReturnType__tombstones_ms | None: ...
 
-global___Retention = Retention
+Global___Retention: _TypeAlias = Retention  # noqa: Y015
 
-@typing.final
-class CreateTopicRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CreateTopicRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class KafkaSettingsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class KafkaSettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    NAME_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    EVENT_BYTES_MAX_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
-    RETENTION_FIELD_NUMBER: builtins.int
-    PARTITIONER_FIELD_NUMBER: builtins.int
-    KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    partitions: builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    EVENT_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    DEDUP_WINDOW_MS_FIELD_NUMBER: _builtins.int
+    RETENTION_FIELD_NUMBER: _builtins.int
+    PARTITIONER_FIELD_NUMBER: _builtins.int
+    KAFKA_SETTINGS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    partitions: _builtins.int
     """Number of partitions: 1 to 1,024. 0 selects the default, 8."""
-    event_bytes_max: builtins.int
+    event_bytes_max: _builtins.int
     """Maximum size of an encoded event, in bytes: at most 8 MiB. 0 selects the default, 1 MiB."""
-    namespace: builtins.str
+    namespace: _builtins.str
     """Defaults to "default"."""
-    dedup_window_ms: builtins.int
+    dedup_window_ms: _builtins.int
     """Deduplication window in milliseconds: at most 86,400,000 (one day). 0, the default, disables deduplication. Each
     shard remembers at most 100,000 IDs and evicts the oldest first.
     """
-    partitioner: global___Partitioner.ValueType
+    partitioner: Global___Partitioner.ValueType
     """The function that maps keys to partitions. It cannot be changed later. Defaults to WEFT."""
-    @property
-    def retention(self) -> global___Retention:
+    @_builtins.property
+    def retention(self) -> Global___Retention:
         """The retention policy. If absent, events are kept forever."""
 
-    @property
-    def kafka_settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def kafka_settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """See `Topic.kafka_settings`: at most 4 KiB in total."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        partitions: builtins.int = ...,
-        event_bytes_max: builtins.int = ...,
-        namespace: builtins.str = ...,
-        dedup_window_ms: builtins.int = ...,
-        retention: global___Retention | None = ...,
-        partitioner: global___Partitioner.ValueType = ...,
-        kafka_settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        name: _builtins.str = ...,
+        partitions: _builtins.int = ...,
+        event_bytes_max: _builtins.int = ...,
+        namespace: _builtins.str = ...,
+        dedup_window_ms: _builtins.int = ...,
+        retention: Global___Retention | None = ...,
+        partitioner: Global___Partitioner.ValueType = ...,
+        kafka_settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "retention", b"retention"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["retention", b"retention"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "retention", b"retention"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateTopicRequest = CreateTopicRequest
+Global___CreateTopicRequest: _TypeAlias = CreateTopicRequest  # noqa: Y015
 
-@typing.final
-class ConfigureTopicRequest(google.protobuf.message.Message):
+@_typing.final
+class ConfigureTopicRequest(_message.Message):
     """Absent fields are left unchanged."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class KafkaSettingsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class KafkaSettingsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
-    EVENT_BYTES_MAX_FIELD_NUMBER: builtins.int
-    RETENTION_FIELD_NUMBER: builtins.int
-    RESTORED_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
-    REMOVED_KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
-    dedup_window_ms: builtins.int
-    event_bytes_max: builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    DEDUP_WINDOW_MS_FIELD_NUMBER: _builtins.int
+    EVENT_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    RETENTION_FIELD_NUMBER: _builtins.int
+    RESTORED_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    KAFKA_SETTINGS_FIELD_NUMBER: _builtins.int
+    REMOVED_KAFKA_SETTINGS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
+    dedup_window_ms: _builtins.int
+    event_bytes_max: _builtins.int
     """Maximum size of an encoded event, in bytes. Stored and delayed events are not affected."""
-    restored: builtins.bool
+    restored: _builtins.bool
     """The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
     without permission to administer the cluster.
     """
-    partitions: builtins.int
+    partitions: _builtins.int
     """Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
     partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
     is compacted, deduplicates or stores files.
     """
-    @property
-    def retention(self) -> global___Retention: ...
-    @property
-    def kafka_settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def retention(self) -> Global___Retention: ...
+    @_builtins.property
+    def kafka_settings(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Entries to set in `Topic.kafka_settings`."""
 
-    @property
-    def removed_kafka_settings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def removed_kafka_settings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Entries to remove from `Topic.kafka_settings`."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        dedup_window_ms: builtins.int | None = ...,
-        event_bytes_max: builtins.int | None = ...,
-        retention: global___Retention | None = ...,
-        restored: builtins.bool = ...,
-        partitions: builtins.int | None = ...,
-        kafka_settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        removed_kafka_settings: collections.abc.Iterable[builtins.str] | None = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        dedup_window_ms: _builtins.int | None = ...,
+        event_bytes_max: _builtins.int | None = ...,
+        retention: Global___Retention | None = ...,
+        restored: _builtins.bool = ...,
+        partitions: _builtins.int | None = ...,
+        kafka_settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        removed_kafka_settings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "partitions", b"partitions", "retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitions", b"partitions", "removed_kafka_settings", b"removed_kafka_settings", "restored", b"restored", "retention", b"retention"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_dedup_window_ms", b"_dedup_window_ms"]) -> typing.Literal["dedup_window_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_event_bytes_max", b"_event_bytes_max"]) -> typing.Literal["event_bytes_max"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_partitions", b"_partitions"]) -> typing.Literal["partitions"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "partitions", b"partitions", "retention", b"retention"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitions", b"partitions", "removed_kafka_settings", b"removed_kafka_settings", "restored", b"restored", "retention", b"retention"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__dedup_window_ms: _TypeAlias = _typing.Literal["dedup_window_ms"]  # noqa: Y015
+    _WhichOneofArgType__dedup_window_ms: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms"]  # noqa: Y015
+    _WhichOneofReturnType__event_bytes_max: _TypeAlias = _typing.Literal["event_bytes_max"]  # noqa: Y015
+    _WhichOneofArgType__event_bytes_max: _TypeAlias = _typing.Literal["_event_bytes_max", b"_event_bytes_max"]  # noqa: Y015
+    _WhichOneofReturnType__partitions: _TypeAlias = _typing.Literal["partitions"]  # noqa: Y015
+    _WhichOneofArgType__partitions: _TypeAlias = _typing.Literal["_partitions", b"_partitions"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__dedup_window_ms) -> _WhichOneofReturnType__dedup_window_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__event_bytes_max) -> _WhichOneofReturnType__event_bytes_max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__partitions) -> _WhichOneofReturnType__partitions | None: ...
 
-global___ConfigureTopicRequest = ConfigureTopicRequest
+Global___ConfigureTopicRequest: _TypeAlias = ConfigureTopicRequest  # noqa: Y015
 
-@typing.final
-class TruncateTopicRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TruncateTopicRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    BEFORE_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
-    partition: builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    BEFORE_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
+    partition: _builtins.int
     """The partition to truncate. If absent, all partitions are truncated."""
-    before: global___StartAt.ValueType
+    before: Global___StartAt.ValueType
     """The new start. NOW deletes all events, OFFSET those below `offset`, and TIME those stored before `time_ms`."""
-    offset: builtins.int
+    offset: _builtins.int
     """Requires `partition`, unless the topic has only one. An offset past the partition's end is rejected with
     INVALID_ARGUMENT, and one that is already deleted has no effect.
     """
-    time_ms: builtins.int
+    time_ms: _builtins.int
     """Unix time in milliseconds. It is compared with the owners' log time."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        partition: builtins.int | None = ...,
-        before: global___StartAt.ValueType = ...,
-        offset: builtins.int = ...,
-        time_ms: builtins.int = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        partition: _builtins.int | None = ...,
+        before: Global___StartAt.ValueType = ...,
+        offset: _builtins.int = ...,
+        time_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_partition", b"_partition", "partition", b"partition"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_partition", b"_partition", "before", b"before", "name", b"name", "namespace", b"namespace", "offset", b"offset", "partition", b"partition", "time_ms", b"time_ms"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_partition", b"_partition"]) -> typing.Literal["partition"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_partition", b"_partition", "partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_partition", b"_partition", "before", b"before", "name", b"name", "namespace", b"namespace", "offset", b"offset", "partition", b"partition", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__partition: _TypeAlias = _typing.Literal["partition"]  # noqa: Y015
+    _WhichOneofArgType__partition: _TypeAlias = _typing.Literal["_partition", b"_partition"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__partition) -> _WhichOneofReturnType__partition | None: ...
 
-global___TruncateTopicRequest = TruncateTopicRequest
+Global___TruncateTopicRequest: _TypeAlias = TruncateTopicRequest  # noqa: Y015
 
-@typing.final
-class TruncateTopicResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TruncateTopicResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    @property
-    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TruncatedPartition]:
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TruncatedPartition]:
         """One entry for each requested partition, in order."""
 
     def __init__(
         self,
         *,
-        partitions: collections.abc.Iterable[global___TruncatedPartition] | None = ...,
+        partitions: _abc.Iterable[Global___TruncatedPartition] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["partitions", b"partitions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TruncateTopicResponse = TruncateTopicResponse
+Global___TruncateTopicResponse: _TypeAlias = TruncateTopicResponse  # noqa: Y015
 
-@typing.final
-class TruncatedPartition(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TruncatedPartition(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    start_offset: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    start_offset: _builtins.int
     """The first retained offset."""
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        start_offset: builtins.int = ...,
+        partition: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["partition", b"partition", "start_offset", b"start_offset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TruncatedPartition = TruncatedPartition
+Global___TruncatedPartition: _TypeAlias = TruncatedPartition  # noqa: Y015
 
-@typing.final
-class AcceptLossRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class AcceptLossRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    FIRST_OFFSET_FIELD_NUMBER: builtins.int
-    LAST_OFFSET_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
-    partition: builtins.int
-    first_offset: builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    FIRST_OFFSET_FIELD_NUMBER: _builtins.int
+    LAST_OFFSET_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
+    partition: _builtins.int
+    first_offset: _builtins.int
     """The first lost offset."""
-    last_offset: builtins.int
+    last_offset: _builtins.int
     """The last lost offset. For lost delayed events, both fields are tickets."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        partition: builtins.int = ...,
-        first_offset: builtins.int = ...,
-        last_offset: builtins.int = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        first_offset: _builtins.int = ...,
+        last_offset: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first_offset", b"first_offset", "last_offset", b"last_offset", "name", b"name", "namespace", b"namespace", "partition", b"partition"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_offset", b"first_offset", "last_offset", b"last_offset", "name", b"name", "namespace", b"namespace", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AcceptLossRequest = AcceptLossRequest
+Global___AcceptLossRequest: _TypeAlias = AcceptLossRequest  # noqa: Y015
 
-@typing.final
-class AcceptLossResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class AcceptLossResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AcceptLossResponse = AcceptLossResponse
+Global___AcceptLossResponse: _TypeAlias = AcceptLossResponse  # noqa: Y015
 
-@typing.final
-class DescribeTopicRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeTopicRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeTopicRequest = DescribeTopicRequest
+Global___DescribeTopicRequest: _TypeAlias = DescribeTopicRequest  # noqa: Y015
 
-@typing.final
-class TopicDescription(google.protobuf.message.Message):
+@_typing.final
+class TopicDescription(_message.Message):
     """A topic with the placement of its partitions, its groups and its observers."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    GROUPS_FIELD_NUMBER: builtins.int
-    OBSERVERS_FIELD_NUMBER: builtins.int
-    @property
-    def topic(self) -> global___Topic: ...
-    @property
-    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PartitionDescription]: ...
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupDescription]: ...
-    @property
-    def observers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Observer]:
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    OBSERVERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topic(self) -> Global___Topic: ...
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionDescription]: ...
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupDescription]: ...
+    @_builtins.property
+    def observers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Observer]:
         """The current observers, as reported by the partition owners that responded."""
 
     def __init__(
         self,
         *,
-        topic: global___Topic | None = ...,
-        partitions: collections.abc.Iterable[global___PartitionDescription] | None = ...,
-        groups: collections.abc.Iterable[global___GroupDescription] | None = ...,
-        observers: collections.abc.Iterable[global___Observer] | None = ...,
+        topic: Global___Topic | None = ...,
+        partitions: _abc.Iterable[Global___PartitionDescription] | None = ...,
+        groups: _abc.Iterable[Global___GroupDescription] | None = ...,
+        observers: _abc.Iterable[Global___Observer] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["topic", b"topic"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["groups", b"groups", "observers", b"observers", "partitions", b"partitions", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "observers", b"observers", "partitions", b"partitions", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TopicDescription = TopicDescription
+Global___TopicDescription: _TypeAlias = TopicDescription  # noqa: Y015
 
-@typing.final
-class Observer(google.protobuf.message.Message):
+@_typing.final
+class Observer(_message.Message):
     """An ephemeral subscriber, without a group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUBSCRIBER_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    BEHIND_FIELD_NUMBER: builtins.int
-    SINCE_MS_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    SEEN_MS_FIELD_NUMBER: builtins.int
-    partitions: builtins.int
+    SUBSCRIBER_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    BEHIND_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    SEEN_MS_FIELD_NUMBER: _builtins.int
+    partitions: _builtins.int
     """Number of partitions it observes, among those whose owners responded."""
-    behind: builtins.int
+    behind: _builtins.int
     """Number of events in those partitions that have not been sent to it yet."""
-    since_ms: builtins.int
+    since_ms: _builtins.int
     """When the owners began serving it, as Unix time in milliseconds; 0 if it is not connected."""
-    name: builtins.str
+    name: _builtins.str
     """The name that the observer chose, if any. A named observer stays listed after it disconnects."""
-    seen_ms: builtins.int
+    seen_ms: _builtins.int
     """When a named observer was last connected, as Unix time in milliseconds, accurate to one minute."""
-    @property
-    def subscriber(self) -> global___GroupMember: ...
+    @_builtins.property
+    def subscriber(self) -> Global___GroupMember: ...
     def __init__(
         self,
         *,
-        subscriber: global___GroupMember | None = ...,
-        partitions: builtins.int = ...,
-        behind: builtins.int = ...,
-        since_ms: builtins.int = ...,
-        name: builtins.str = ...,
-        seen_ms: builtins.int = ...,
+        subscriber: Global___GroupMember | None = ...,
+        partitions: _builtins.int = ...,
+        behind: _builtins.int = ...,
+        since_ms: _builtins.int = ...,
+        name: _builtins.str = ...,
+        seen_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["subscriber", b"subscriber"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["behind", b"behind", "name", b"name", "partitions", b"partitions", "seen_ms", b"seen_ms", "since_ms", b"since_ms", "subscriber", b"subscriber"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["subscriber", b"subscriber"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind", b"behind", "name", b"name", "partitions", b"partitions", "seen_ms", b"seen_ms", "since_ms", b"since_ms", "subscriber", b"subscriber"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Observer = Observer
+Global___Observer: _TypeAlias = Observer  # noqa: Y015
 
-@typing.final
-class PartitionDescription(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PartitionDescription(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    SHARD_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    REPLICAS_FIELD_NUMBER: builtins.int
-    START_OFFSET_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    DELAYED_FIELD_NUMBER: builtins.int
-    PENDING_OUTPUTS_FIELD_NUMBER: builtins.int
-    GAPS_FIELD_NUMBER: builtins.int
-    STABLE_OFFSET_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    shard: builtins.int
-    owner: builtins.str
+    PARTITION_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    PENDING_OUTPUTS_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    STABLE_OFFSET_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    shard: _builtins.int
+    owner: _builtins.str
     """Name of the node that owns (leads) the shard; empty if no owner is known."""
-    epoch: builtins.int
+    epoch: _builtins.int
     """The owner's epoch (Raft term); 0 if no owner is known."""
-    start_offset: builtins.int
+    start_offset: _builtins.int
     """The first retained offset. Absent if the owner did not respond."""
-    end_offset: builtins.int
+    end_offset: _builtins.int
     """The offset after the last event. The next event gets this offset or, after a gap, a higher one. Absent if the owner
     did not respond.
     """
-    bytes: builtins.int
+    bytes: _builtins.int
     """Stored size in bytes. Absent if the owner did not respond."""
-    delayed: builtins.int
+    delayed: _builtins.int
     """Number of delayed events that are not yet due. Absent if the owner did not respond."""
-    stable_offset: builtins.int
+    stable_offset: _builtins.int
     """The offset up to which subscribers can read: the first offset of any open Kafka transaction, or else `end_offset`.
     Absent if no transaction has used the partition.
     """
-    @property
-    def replicas(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the nodes that hold a replica."""
 
-    @property
-    def pending_outputs(self) -> global___PendingOutputs:
+    @_builtins.property
+    def pending_outputs(self) -> Global___PendingOutputs:
         """The outputs of acks of this partition that are not stored in their topics yet. Absent if there are none."""
 
-    @property
-    def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetGap]:
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetGap]:
         """The gaps between `start_offset` and `end_offset`, in order."""
 
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        shard: builtins.int = ...,
-        owner: builtins.str = ...,
-        epoch: builtins.int = ...,
-        replicas: collections.abc.Iterable[builtins.str] | None = ...,
-        start_offset: builtins.int | None = ...,
-        end_offset: builtins.int | None = ...,
-        bytes: builtins.int | None = ...,
-        delayed: builtins.int | None = ...,
-        pending_outputs: global___PendingOutputs | None = ...,
-        gaps: collections.abc.Iterable[global___OffsetGap] | None = ...,
-        stable_offset: builtins.int | None = ...,
+        partition: _builtins.int = ...,
+        shard: _builtins.int = ...,
+        owner: _builtins.str = ...,
+        epoch: _builtins.int = ...,
+        replicas: _abc.Iterable[_builtins.str] | None = ...,
+        start_offset: _builtins.int | None = ...,
+        end_offset: _builtins.int | None = ...,
+        bytes: _builtins.int | None = ...,
+        delayed: _builtins.int | None = ...,
+        pending_outputs: Global___PendingOutputs | None = ...,
+        gaps: _abc.Iterable[Global___OffsetGap] | None = ...,
+        stable_offset: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_stable_offset", b"_stable_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "pending_outputs", b"pending_outputs", "stable_offset", b"stable_offset", "start_offset", b"start_offset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_stable_offset", b"_stable_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "epoch", b"epoch", "gaps", b"gaps", "owner", b"owner", "partition", b"partition", "pending_outputs", b"pending_outputs", "replicas", b"replicas", "shard", b"shard", "stable_offset", b"stable_offset", "start_offset", b"start_offset"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_bytes", b"_bytes"]) -> typing.Literal["bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_delayed", b"_delayed"]) -> typing.Literal["delayed"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_end_offset", b"_end_offset"]) -> typing.Literal["end_offset"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_stable_offset", b"_stable_offset"]) -> typing.Literal["stable_offset"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_start_offset", b"_start_offset"]) -> typing.Literal["start_offset"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_stable_offset", b"_stable_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "pending_outputs", b"pending_outputs", "stable_offset", b"stable_offset", "start_offset", b"start_offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "_delayed", b"_delayed", "_end_offset", b"_end_offset", "_stable_offset", b"_stable_offset", "_start_offset", b"_start_offset", "bytes", b"bytes", "delayed", b"delayed", "end_offset", b"end_offset", "epoch", b"epoch", "gaps", b"gaps", "owner", b"owner", "partition", b"partition", "pending_outputs", b"pending_outputs", "replicas", b"replicas", "shard", b"shard", "stable_offset", b"stable_offset", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__bytes: _TypeAlias = _typing.Literal["bytes"]  # noqa: Y015
+    _WhichOneofArgType__bytes: _TypeAlias = _typing.Literal["_bytes", b"_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__delayed: _TypeAlias = _typing.Literal["delayed"]  # noqa: Y015
+    _WhichOneofArgType__delayed: _TypeAlias = _typing.Literal["_delayed", b"_delayed"]  # noqa: Y015
+    _WhichOneofReturnType__end_offset: _TypeAlias = _typing.Literal["end_offset"]  # noqa: Y015
+    _WhichOneofArgType__end_offset: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset"]  # noqa: Y015
+    _WhichOneofReturnType__stable_offset: _TypeAlias = _typing.Literal["stable_offset"]  # noqa: Y015
+    _WhichOneofArgType__stable_offset: _TypeAlias = _typing.Literal["_stable_offset", b"_stable_offset"]  # noqa: Y015
+    _WhichOneofReturnType__start_offset: _TypeAlias = _typing.Literal["start_offset"]  # noqa: Y015
+    _WhichOneofArgType__start_offset: _TypeAlias = _typing.Literal["_start_offset", b"_start_offset"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes) -> _WhichOneofReturnType__bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__delayed) -> _WhichOneofReturnType__delayed | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__end_offset) -> _WhichOneofReturnType__end_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__stable_offset) -> _WhichOneofReturnType__stable_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__start_offset) -> _WhichOneofReturnType__start_offset | None: ...
 
-global___PartitionDescription = PartitionDescription
+Global___PartitionDescription: _TypeAlias = PartitionDescription  # noqa: Y015
 
-@typing.final
-class PendingOutputs(google.protobuf.message.Message):
+@_typing.final
+class PendingOutputs(_message.Message):
     """Outputs whose acks have taken effect. Times are those of the acks, as Unix time in milliseconds."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    OLDEST_MS_FIELD_NUMBER: builtins.int
-    NEWEST_MS_FIELD_NUMBER: builtins.int
-    events: builtins.int
-    oldest_ms: builtins.int
-    newest_ms: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    OLDEST_MS_FIELD_NUMBER: _builtins.int
+    NEWEST_MS_FIELD_NUMBER: _builtins.int
+    events: _builtins.int
+    oldest_ms: _builtins.int
+    newest_ms: _builtins.int
     def __init__(
         self,
         *,
-        events: builtins.int = ...,
-        oldest_ms: builtins.int = ...,
-        newest_ms: builtins.int = ...,
+        events: _builtins.int = ...,
+        oldest_ms: _builtins.int = ...,
+        newest_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "newest_ms", b"newest_ms", "oldest_ms", b"oldest_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "newest_ms", b"newest_ms", "oldest_ms", b"oldest_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PendingOutputs = PendingOutputs
+Global___PendingOutputs: _TypeAlias = PendingOutputs  # noqa: Y015
 
-@typing.final
-class OffsetGap(google.protobuf.message.Message):
+@_typing.final
+class OffsetGap(_message.Message):
     """Offsets that a partition skips after a restore, a recovery or the re-creation of its topic, because clients may know
     them as the offsets of other events.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_FIELD_NUMBER: builtins.int
-    END_FIELD_NUMBER: builtins.int
-    start: builtins.int
-    end: builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    start: _builtins.int
+    end: _builtins.int
     """Exclusive."""
     def __init__(
         self,
         *,
-        start: builtins.int = ...,
-        end: builtins.int = ...,
+        start: _builtins.int = ...,
+        end: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["end", b"end", "start", b"start"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "start", b"start"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OffsetGap = OffsetGap
+Global___OffsetGap: _TypeAlias = OffsetGap  # noqa: Y015
 
-@typing.final
-class Group(google.protobuf.message.Message):
+@_typing.final
+class Group(_message.Message):
     """A durable consumer group, as stored in the registry."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    TOPIC_FIELD_NUMBER: builtins.int
-    START_FIELD_NUMBER: builtins.int
-    ACK_DEADLINE_MS_FIELD_NUMBER: builtins.int
-    CREATED_MS_FIELD_NUMBER: builtins.int
-    SETTINGS_FIELD_NUMBER: builtins.int
-    HANDLER_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    ORIGINAL_ID_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    ACK_DEADLINE_MS_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    HANDLER_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    ORIGINAL_ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """Assigned by the registry and never reused."""
-    name: builtins.str
-    topic: builtins.str
+    name: _builtins.str
+    topic: _builtins.str
     """The topic's name."""
-    start: global___StartAt.ValueType
+    start: Global___StartAt.ValueType
     """The group's initial position: START_AT_EARLIEST or START_AT_NOW."""
-    ack_deadline_ms: builtins.int
+    ack_deadline_ms: _builtins.int
     """Ack deadline in milliseconds. Always equal to `settings.ack_deadline_ms`."""
-    created_ms: builtins.int
+    created_ms: _builtins.int
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
-    handler: builtins.str
+    handler: _builtins.str
     """The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none."""
-    owner: builtins.str
+    owner: _builtins.str
     """The principal that the group belongs to: its creator, unless that administers the topic. See `Role.groups`."""
-    original_id: builtins.int
+    original_id: _builtins.int
     """After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
     `id`, so that a consumer recognises its group after a switch.
     """
-    @property
-    def settings(self) -> global___GroupSettings:
+    @_builtins.property
+    def settings(self) -> Global___GroupSettings:
         """The effective settings, including defaults."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        name: builtins.str = ...,
-        topic: builtins.str = ...,
-        start: global___StartAt.ValueType = ...,
-        ack_deadline_ms: builtins.int = ...,
-        created_ms: builtins.int = ...,
-        settings: global___GroupSettings | None = ...,
-        handler: builtins.str = ...,
-        owner: builtins.str = ...,
-        original_id: builtins.int = ...,
+        id: _builtins.int = ...,
+        name: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        start: Global___StartAt.ValueType = ...,
+        ack_deadline_ms: _builtins.int = ...,
+        created_ms: _builtins.int = ...,
+        settings: Global___GroupSettings | None = ...,
+        handler: _builtins.str = ...,
+        owner: _builtins.str = ...,
+        original_id: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack_deadline_ms", b"ack_deadline_ms", "created_ms", b"created_ms", "handler", b"handler", "id", b"id", "name", b"name", "original_id", b"original_id", "owner", b"owner", "settings", b"settings", "start", b"start", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack_deadline_ms", b"ack_deadline_ms", "created_ms", b"created_ms", "handler", b"handler", "id", b"id", "name", b"name", "original_id", b"original_id", "owner", b"owner", "settings", b"settings", "start", b"start", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Group = Group
+Global___Group: _TypeAlias = Group  # noqa: Y015
 
-@typing.final
-class GroupSettings(google.protobuf.message.Message):
+@_typing.final
+class GroupSettings(_message.Message):
     """Delivery settings of a consumer group. In a request, absent fields are left unchanged."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ACK_DEADLINE_MS_FIELD_NUMBER: builtins.int
-    MAX_DELIVERIES_FIELD_NUMBER: builtins.int
-    BACKOFF_FIRST_MS_FIELD_NUMBER: builtins.int
-    BACKOFF_MAX_MS_FIELD_NUMBER: builtins.int
-    BACKOFF_FACTOR_FIELD_NUMBER: builtins.int
-    BACKOFF_JITTER_FIELD_NUMBER: builtins.int
-    MAX_IN_FLIGHT_FIELD_NUMBER: builtins.int
-    ORDER_FIELD_NUMBER: builtins.int
-    PAUSED_FIELD_NUMBER: builtins.int
-    DEAD_LETTER_TOPIC_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    ACCEPT_FIELD_NUMBER: builtins.int
-    MAX_CONCURRENT_FIELD_NUMBER: builtins.int
-    RATE_LIMIT_FIELD_NUMBER: builtins.int
-    RATE_PERIOD_MS_FIELD_NUMBER: builtins.int
-    FAIR_HEADER_FIELD_NUMBER: builtins.int
-    ack_deadline_ms: builtins.int
+    ACK_DEADLINE_MS_FIELD_NUMBER: _builtins.int
+    MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
+    BACKOFF_FIRST_MS_FIELD_NUMBER: _builtins.int
+    BACKOFF_MAX_MS_FIELD_NUMBER: _builtins.int
+    BACKOFF_FACTOR_FIELD_NUMBER: _builtins.int
+    BACKOFF_JITTER_FIELD_NUMBER: _builtins.int
+    MAX_IN_FLIGHT_FIELD_NUMBER: _builtins.int
+    ORDER_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    ACCEPT_FIELD_NUMBER: _builtins.int
+    MAX_CONCURRENT_FIELD_NUMBER: _builtins.int
+    RATE_LIMIT_FIELD_NUMBER: _builtins.int
+    RATE_PERIOD_MS_FIELD_NUMBER: _builtins.int
+    FAIR_HEADER_FIELD_NUMBER: _builtins.int
+    ack_deadline_ms: _builtins.int
     """How long a delivery may stay unacked before it counts as failed, in milliseconds: 10 to 3,600,000. Defaults to
     30,000.
     """
-    max_deliveries: builtins.int
+    max_deliveries: _builtins.int
     """Number of failed deliveries (nacks, missed deadlines, lost consumers) after which an event is parked: it is moved
     to the dead-letter topic, and delivery continues with the next event of its key. The range is 1 to 10,000; 0, the
     default, means no limit.
     """
-    backoff_first_ms: builtins.int
+    backoff_first_ms: _builtins.int
     """Redelivery delay after the first failure, in milliseconds: 1 to 86,400,000. Defaults to 100. There is no delay
     after a missed deadline or a lost consumer.
     """
-    backoff_max_ms: builtins.int
+    backoff_max_ms: _builtins.int
     """Maximum redelivery delay, in milliseconds: at least `backoff_first_ms`. Defaults to 30,000."""
-    backoff_factor: builtins.int
+    backoff_factor: _builtins.int
     """Factor by which each failure multiplies the delay: 1 to 10. Defaults to 2."""
-    backoff_jitter: builtins.float
+    backoff_jitter: _builtins.float
     """Fraction of each delay that is randomized: 0 to 1. The default, 0.5, gives 50% to 100% of the delay."""
-    max_in_flight: builtins.int
+    max_in_flight: _builtins.int
     """Maximum number of unacked events per partition: 1 to 10,000. With 0, the default, only the consumers' credit limits
     it.
     """
-    order: global___GroupOrder.ValueType
+    order: Global___GroupOrder.ValueType
     """Delivery order. Defaults to KEYED."""
-    paused: builtins.bool
+    paused: _builtins.bool
     """While true, no events are delivered. Events already in flight can still be acked."""
-    dead_letter_topic: builtins.str
+    dead_letter_topic: _builtins.str
     """The topic that receives parked events, created on first use. Empty, the default, selects "TOPIC.GROUP.parked"."""
-    filter: builtins.str
+    filter: _builtins.str
     """Events that do not match this filter are skipped and count as acked. Empty, the default, matches all events.
     Conditions are joined by "and":
     `type = order.placed and subject = eu/* and header.tenant = acme and header.urgent and key = alice`.
     """
-    accept: builtins.str
+    accept: _builtins.str
     """The format in which handlers, webhooks and HTTP consumers receive event data, written like an HTTP Accept header,
     such as "application/json". At most 256 bytes. Empty, the default, delivers data as published. gRPC and Thrift
     consumers always receive data as published.
     """
-    max_concurrent: builtins.int
+    max_concurrent: _builtins.int
     """Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit."""
-    rate_limit: builtins.int
+    rate_limit: _builtins.int
     """Maximum number of deliveries of the whole group per `rate_period_ms`, including redeliveries: 1 to 1,000,000. They
     are spread evenly over the period. Absent or 0 means no limit.
     """
-    rate_period_ms: builtins.int
+    rate_period_ms: _builtins.int
     """The period of `rate_limit`, in milliseconds: 1,000 to 86,400,000. Defaults to 1,000."""
-    fair_header: builtins.str
+    fair_header: _builtins.str
     """The name of an event header, such as "tenant", whose values take turns. At most 256 bytes. Absent or empty delivers
     the oldest events first.
     """
     def __init__(
         self,
         *,
-        ack_deadline_ms: builtins.int | None = ...,
-        max_deliveries: builtins.int | None = ...,
-        backoff_first_ms: builtins.int | None = ...,
-        backoff_max_ms: builtins.int | None = ...,
-        backoff_factor: builtins.int | None = ...,
-        backoff_jitter: builtins.float | None = ...,
-        max_in_flight: builtins.int | None = ...,
-        order: global___GroupOrder.ValueType | None = ...,
-        paused: builtins.bool | None = ...,
-        dead_letter_topic: builtins.str | None = ...,
-        filter: builtins.str | None = ...,
-        accept: builtins.str | None = ...,
-        max_concurrent: builtins.int | None = ...,
-        rate_limit: builtins.int | None = ...,
-        rate_period_ms: builtins.int | None = ...,
-        fair_header: builtins.str | None = ...,
+        ack_deadline_ms: _builtins.int | None = ...,
+        max_deliveries: _builtins.int | None = ...,
+        backoff_first_ms: _builtins.int | None = ...,
+        backoff_max_ms: _builtins.int | None = ...,
+        backoff_factor: _builtins.int | None = ...,
+        backoff_jitter: _builtins.float | None = ...,
+        max_in_flight: _builtins.int | None = ...,
+        order: Global___GroupOrder.ValueType | None = ...,
+        paused: _builtins.bool | None = ...,
+        dead_letter_topic: _builtins.str | None = ...,
+        filter: _builtins.str | None = ...,
+        accept: _builtins.str | None = ...,
+        max_concurrent: _builtins.int | None = ...,
+        rate_limit: _builtins.int | None = ...,
+        rate_period_ms: _builtins.int | None = ...,
+        fair_header: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_accept", b"_accept"]) -> typing.Literal["accept"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ack_deadline_ms", b"_ack_deadline_ms"]) -> typing.Literal["ack_deadline_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_backoff_factor", b"_backoff_factor"]) -> typing.Literal["backoff_factor"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_backoff_first_ms", b"_backoff_first_ms"]) -> typing.Literal["backoff_first_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_backoff_jitter", b"_backoff_jitter"]) -> typing.Literal["backoff_jitter"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_backoff_max_ms", b"_backoff_max_ms"]) -> typing.Literal["backoff_max_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_dead_letter_topic", b"_dead_letter_topic"]) -> typing.Literal["dead_letter_topic"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_fair_header", b"_fair_header"]) -> typing.Literal["fair_header"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_filter", b"_filter"]) -> typing.Literal["filter"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_concurrent", b"_max_concurrent"]) -> typing.Literal["max_concurrent"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_deliveries", b"_max_deliveries"]) -> typing.Literal["max_deliveries"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_in_flight", b"_max_in_flight"]) -> typing.Literal["max_in_flight"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_order", b"_order"]) -> typing.Literal["order"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_paused", b"_paused"]) -> typing.Literal["paused"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_rate_limit", b"_rate_limit"]) -> typing.Literal["rate_limit"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_rate_period_ms", b"_rate_period_ms"]) -> typing.Literal["rate_period_ms"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__accept: _TypeAlias = _typing.Literal["accept"]  # noqa: Y015
+    _WhichOneofArgType__accept: _TypeAlias = _typing.Literal["_accept", b"_accept"]  # noqa: Y015
+    _WhichOneofReturnType__ack_deadline_ms: _TypeAlias = _typing.Literal["ack_deadline_ms"]  # noqa: Y015
+    _WhichOneofArgType__ack_deadline_ms: _TypeAlias = _typing.Literal["_ack_deadline_ms", b"_ack_deadline_ms"]  # noqa: Y015
+    _WhichOneofReturnType__backoff_factor: _TypeAlias = _typing.Literal["backoff_factor"]  # noqa: Y015
+    _WhichOneofArgType__backoff_factor: _TypeAlias = _typing.Literal["_backoff_factor", b"_backoff_factor"]  # noqa: Y015
+    _WhichOneofReturnType__backoff_first_ms: _TypeAlias = _typing.Literal["backoff_first_ms"]  # noqa: Y015
+    _WhichOneofArgType__backoff_first_ms: _TypeAlias = _typing.Literal["_backoff_first_ms", b"_backoff_first_ms"]  # noqa: Y015
+    _WhichOneofReturnType__backoff_jitter: _TypeAlias = _typing.Literal["backoff_jitter"]  # noqa: Y015
+    _WhichOneofArgType__backoff_jitter: _TypeAlias = _typing.Literal["_backoff_jitter", b"_backoff_jitter"]  # noqa: Y015
+    _WhichOneofReturnType__backoff_max_ms: _TypeAlias = _typing.Literal["backoff_max_ms"]  # noqa: Y015
+    _WhichOneofArgType__backoff_max_ms: _TypeAlias = _typing.Literal["_backoff_max_ms", b"_backoff_max_ms"]  # noqa: Y015
+    _WhichOneofReturnType__dead_letter_topic: _TypeAlias = _typing.Literal["dead_letter_topic"]  # noqa: Y015
+    _WhichOneofArgType__dead_letter_topic: _TypeAlias = _typing.Literal["_dead_letter_topic", b"_dead_letter_topic"]  # noqa: Y015
+    _WhichOneofReturnType__fair_header: _TypeAlias = _typing.Literal["fair_header"]  # noqa: Y015
+    _WhichOneofArgType__fair_header: _TypeAlias = _typing.Literal["_fair_header", b"_fair_header"]  # noqa: Y015
+    _WhichOneofReturnType__filter: _TypeAlias = _typing.Literal["filter"]  # noqa: Y015
+    _WhichOneofArgType__filter: _TypeAlias = _typing.Literal["_filter", b"_filter"]  # noqa: Y015
+    _WhichOneofReturnType__max_concurrent: _TypeAlias = _typing.Literal["max_concurrent"]  # noqa: Y015
+    _WhichOneofArgType__max_concurrent: _TypeAlias = _typing.Literal["_max_concurrent", b"_max_concurrent"]  # noqa: Y015
+    _WhichOneofReturnType__max_deliveries: _TypeAlias = _typing.Literal["max_deliveries"]  # noqa: Y015
+    _WhichOneofArgType__max_deliveries: _TypeAlias = _typing.Literal["_max_deliveries", b"_max_deliveries"]  # noqa: Y015
+    _WhichOneofReturnType__max_in_flight: _TypeAlias = _typing.Literal["max_in_flight"]  # noqa: Y015
+    _WhichOneofArgType__max_in_flight: _TypeAlias = _typing.Literal["_max_in_flight", b"_max_in_flight"]  # noqa: Y015
+    _WhichOneofReturnType__order: _TypeAlias = _typing.Literal["order"]  # noqa: Y015
+    _WhichOneofArgType__order: _TypeAlias = _typing.Literal["_order", b"_order"]  # noqa: Y015
+    _WhichOneofReturnType__paused: _TypeAlias = _typing.Literal["paused"]  # noqa: Y015
+    _WhichOneofArgType__paused: _TypeAlias = _typing.Literal["_paused", b"_paused"]  # noqa: Y015
+    _WhichOneofReturnType__rate_limit: _TypeAlias = _typing.Literal["rate_limit"]  # noqa: Y015
+    _WhichOneofArgType__rate_limit: _TypeAlias = _typing.Literal["_rate_limit", b"_rate_limit"]  # noqa: Y015
+    _WhichOneofReturnType__rate_period_ms: _TypeAlias = _typing.Literal["rate_period_ms"]  # noqa: Y015
+    _WhichOneofArgType__rate_period_ms: _TypeAlias = _typing.Literal["_rate_period_ms", b"_rate_period_ms"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__accept) -> _WhichOneofReturnType__accept | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ack_deadline_ms) -> _WhichOneofReturnType__ack_deadline_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backoff_factor) -> _WhichOneofReturnType__backoff_factor | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backoff_first_ms) -> _WhichOneofReturnType__backoff_first_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backoff_jitter) -> _WhichOneofReturnType__backoff_jitter | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backoff_max_ms) -> _WhichOneofReturnType__backoff_max_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__dead_letter_topic) -> _WhichOneofReturnType__dead_letter_topic | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__fair_header) -> _WhichOneofReturnType__fair_header | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__filter) -> _WhichOneofReturnType__filter | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_concurrent) -> _WhichOneofReturnType__max_concurrent | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_deliveries) -> _WhichOneofReturnType__max_deliveries | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_in_flight) -> _WhichOneofReturnType__max_in_flight | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__order) -> _WhichOneofReturnType__order | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__paused) -> _WhichOneofReturnType__paused | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__rate_limit) -> _WhichOneofReturnType__rate_limit | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__rate_period_ms) -> _WhichOneofReturnType__rate_period_ms | None: ...
 
-global___GroupSettings = GroupSettings
+Global___GroupSettings: _TypeAlias = GroupSettings  # noqa: Y015
 
-@typing.final
-class CreateGroupRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CreateGroupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    START_FIELD_NUMBER: builtins.int
-    SETTINGS_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
-    start: global___StartAt.ValueType
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    start: Global___StartAt.ValueType
     """The initial position: EARLIEST (the default) or NOW. This setting cannot be changed later."""
-    owner: builtins.str
+    owner: _builtins.str
     """The principal that the group will belong to. Ignored unless the caller administers the topic, and below feature level 7."""
-    @property
-    def settings(self) -> global___GroupSettings:
+    @_builtins.property
+    def settings(self) -> Global___GroupSettings:
         """Absent settings take their defaults."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        start: global___StartAt.ValueType = ...,
-        settings: global___GroupSettings | None = ...,
-        owner: builtins.str = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        start: Global___StartAt.ValueType = ...,
+        settings: Global___GroupSettings | None = ...,
+        owner: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "owner", b"owner", "settings", b"settings", "start", b"start", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "namespace", b"namespace", "owner", b"owner", "settings", b"settings", "start", b"start", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateGroupRequest = CreateGroupRequest
+Global___CreateGroupRequest: _TypeAlias = CreateGroupRequest  # noqa: Y015
 
-@typing.final
-class ConfigureGroupRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ConfigureGroupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    SETTINGS_FIELD_NUMBER: builtins.int
-    WIDEN_ONLY_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
-    widen_only: builtins.bool
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    WIDEN_ONLY_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    widen_only: _builtins.bool
     """Joins `filter` with the group's, or fails with INVALID_ARGUMENT if no filter expresses their union. Applies
     `ack_deadline_ms` only if it is longer than the group's. A worker that declares its settings at startup
     sets this, so that an older release of it cannot make the group skip a newer one's events.
     """
-    @property
-    def settings(self) -> global___GroupSettings: ...
+    @_builtins.property
+    def settings(self) -> Global___GroupSettings: ...
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        settings: global___GroupSettings | None = ...,
-        widen_only: builtins.bool = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        settings: Global___GroupSettings | None = ...,
+        widen_only: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "settings", b"settings", "topic", b"topic", "widen_only", b"widen_only"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "namespace", b"namespace", "settings", b"settings", "topic", b"topic", "widen_only", b"widen_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ConfigureGroupRequest = ConfigureGroupRequest
+Global___ConfigureGroupRequest: _TypeAlias = ConfigureGroupRequest  # noqa: Y015
 
-@typing.final
-class ListPendingEventsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListPendingEventsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    FAILED_ONLY_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
-    failed_only: builtins.bool
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    FAILED_ONLY_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    failed_only: _builtins.bool
     """Lists only the events that have failed at least once."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0 selects the default, 100. Values above 500 are reduced to 500."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        failed_only: builtins.bool = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        failed_only: _builtins.bool = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["failed_only", b"failed_only", "group", b"group", "namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed_only", b"failed_only", "group", b"group", "namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListPendingEventsRequest = ListPendingEventsRequest
+Global___ListPendingEventsRequest: _TypeAlias = ListPendingEventsRequest  # noqa: Y015
 
-@typing.final
-class ListPendingEventsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListPendingEventsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    UNAVAILABLE_PARTITIONS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    EVENTS_FIELD_NUMBER: _builtins.int
+    UNAVAILABLE_PARTITIONS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PendingEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___PendingEvent]:
         """A page can have fewer events than requested although more follow."""
 
-    @property
-    def unavailable_partitions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def unavailable_partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The partitions of this page whose owners did not respond. Their events are missing."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___PendingEvent] | None = ...,
-        unavailable_partitions: collections.abc.Iterable[builtins.int] | None = ...,
-        next_page_token: builtins.str = ...,
+        events: _abc.Iterable[Global___PendingEvent] | None = ...,
+        unavailable_partitions: _abc.Iterable[_builtins.int] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "next_page_token", b"next_page_token", "unavailable_partitions", b"unavailable_partitions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "next_page_token", b"next_page_token", "unavailable_partitions", b"unavailable_partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListPendingEventsResponse = ListPendingEventsResponse
+Global___ListPendingEventsResponse: _TypeAlias = ListPendingEventsResponse  # noqa: Y015
 
-@typing.final
-class PendingEvent(google.protobuf.message.Message):
+@_typing.final
+class PendingEvent(_message.Message):
     """An event that a consumer holds, or that awaits redelivery."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    RUNNING_FIELD_NUMBER: builtins.int
-    HOLDER_FIELD_NUMBER: builtins.int
-    ATTEMPTS_FIELD_NUMBER: builtins.int
-    NEXT_ATTEMPT_MS_FIELD_NUMBER: builtins.int
-    LAST_ERROR_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    offset: builtins.int
-    key: builtins.bytes
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    RUNNING_FIELD_NUMBER: _builtins.int
+    HOLDER_FIELD_NUMBER: _builtins.int
+    ATTEMPTS_FIELD_NUMBER: _builtins.int
+    NEXT_ATTEMPT_MS_FIELD_NUMBER: _builtins.int
+    LAST_ERROR_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
+    key: _builtins.bytes
     """The first 256 bytes of the event's key. Empty if it has none, or the event cannot be read."""
-    running: builtins.bool
+    running: _builtins.bool
     """True if the event is in flight, which includes a consumer's prefetch queue. Otherwise it awaits redelivery."""
-    attempts: builtins.int
+    attempts: _builtins.int
     """The `Delivery.attempt` of a running event, or else the number of failed deliveries."""
-    next_attempt_ms: builtins.int
+    next_attempt_ms: _builtins.int
     """The earliest time of the next delivery, as Unix time in milliseconds; 0 for a running event. If it has passed, the
     event waits for a consumer.
     """
-    last_error: builtins.str
+    last_error: _builtins.str
     """The reason of the last failure: at most 1,024 bytes. Each owner keeps the newest 1 MiB of reasons per shard in
     memory, so this is empty for older failures, and for those before a change of owner.
     """
-    @property
-    def holder(self) -> global___GroupMember:
+    @_builtins.property
+    def holder(self) -> Global___GroupMember:
         """The consumer of a running event. Absent while the event is reserved for a consumer that is not connected."""
 
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
-        key: builtins.bytes = ...,
-        running: builtins.bool = ...,
-        holder: global___GroupMember | None = ...,
-        attempts: builtins.int = ...,
-        next_attempt_ms: builtins.int = ...,
-        last_error: builtins.str = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        key: _builtins.bytes = ...,
+        running: _builtins.bool = ...,
+        holder: Global___GroupMember | None = ...,
+        attempts: _builtins.int = ...,
+        next_attempt_ms: _builtins.int = ...,
+        last_error: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["holder", b"holder"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["attempts", b"attempts", "holder", b"holder", "key", b"key", "last_error", b"last_error", "next_attempt_ms", b"next_attempt_ms", "offset", b"offset", "partition", b"partition", "running", b"running"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["holder", b"holder"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempts", b"attempts", "holder", b"holder", "key", b"key", "last_error", b"last_error", "next_attempt_ms", b"next_attempt_ms", "offset", b"offset", "partition", b"partition", "running", b"running"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PendingEvent = PendingEvent
+Global___PendingEvent: _TypeAlias = PendingEvent  # noqa: Y015
 
-@typing.final
-class SettleEventsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SettleEventsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    RANGES_FIELD_NUMBER: builtins.int
-    SETTLEMENT_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
-    settlement: global___Settlement.ValueType
-    @property
-    def ranges(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]:
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    RANGES_FIELD_NUMBER: _builtins.int
+    SETTLEMENT_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    settlement: Global___Settlement.ValueType
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]:
         """At most 4,096 ranges. Their `epoch` is ignored."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        ranges: collections.abc.Iterable[global___OffsetRange] | None = ...,
-        settlement: global___Settlement.ValueType = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        ranges: _abc.Iterable[Global___OffsetRange] | None = ...,
+        settlement: Global___Settlement.ValueType = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "ranges", b"ranges", "settlement", b"settlement", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "namespace", b"namespace", "ranges", b"ranges", "settlement", b"settlement", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SettleEventsRequest = SettleEventsRequest
+Global___SettleEventsRequest: _TypeAlias = SettleEventsRequest  # noqa: Y015
 
-@typing.final
-class SettleEventsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SettleEventsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    events: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    events: _builtins.int
     """Number of events that this request settled."""
     def __init__(
         self,
         *,
-        events: builtins.int = ...,
+        events: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SettleEventsResponse = SettleEventsResponse
+Global___SettleEventsResponse: _TypeAlias = SettleEventsResponse  # noqa: Y015
 
-@typing.final
-class SeekGroupRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SeekGroupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    TO_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
-    partition: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    TO_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    partition: _builtins.int
     """The partition to move. If absent, all partitions are moved."""
-    to: global___StartAt.ValueType
+    to: Global___StartAt.ValueType
     """The new position. EARLIEST is the first retained event, NOW is the end, OFFSET is `offset` or the nearest retained
     offset, and TIME is the first event stored at or after `time_ms`.
     """
-    offset: builtins.int
-    time_ms: builtins.int
+    offset: _builtins.int
+    time_ms: _builtins.int
     """Unix time in milliseconds."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        partition: builtins.int | None = ...,
-        to: global___StartAt.ValueType = ...,
-        offset: builtins.int = ...,
-        time_ms: builtins.int = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        partition: _builtins.int | None = ...,
+        to: Global___StartAt.ValueType = ...,
+        offset: _builtins.int = ...,
+        time_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_partition", b"_partition", "partition", b"partition"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_partition", b"_partition", "group", b"group", "namespace", b"namespace", "offset", b"offset", "partition", b"partition", "time_ms", b"time_ms", "to", b"to", "topic", b"topic"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_partition", b"_partition"]) -> typing.Literal["partition"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_partition", b"_partition", "partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_partition", b"_partition", "group", b"group", "namespace", b"namespace", "offset", b"offset", "partition", b"partition", "time_ms", b"time_ms", "to", b"to", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__partition: _TypeAlias = _typing.Literal["partition"]  # noqa: Y015
+    _WhichOneofArgType__partition: _TypeAlias = _typing.Literal["_partition", b"_partition"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__partition) -> _WhichOneofReturnType__partition | None: ...
 
-global___SeekGroupRequest = SeekGroupRequest
+Global___SeekGroupRequest: _TypeAlias = SeekGroupRequest  # noqa: Y015
 
-@typing.final
-class SeekGroupResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SeekGroupResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POSITIONS_FIELD_NUMBER: builtins.int
-    @property
-    def positions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupPosition]:
+    POSITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def positions(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupPosition]:
         """The group's new position in each requested partition."""
 
     def __init__(
         self,
         *,
-        positions: collections.abc.Iterable[global___GroupPosition] | None = ...,
+        positions: _abc.Iterable[Global___GroupPosition] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["positions", b"positions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["positions", b"positions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SeekGroupResponse = SeekGroupResponse
+Global___SeekGroupResponse: _TypeAlias = SeekGroupResponse  # noqa: Y015
 
-@typing.final
-class GroupPosition(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class GroupPosition(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    offset: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["offset", b"offset", "partition", b"partition"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GroupPosition = GroupPosition
+Global___GroupPosition: _TypeAlias = GroupPosition  # noqa: Y015
 
-@typing.final
-class GroupDescription(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class GroupDescription(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    CURSORS_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    MEMBERS_FIELD_NUMBER: builtins.int
-    FAILING_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    @property
-    def cursors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupCursor]:
+    NAME_FIELD_NUMBER: _builtins.int
+    CURSORS_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    FAILING_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    @_builtins.property
+    def cursors(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupCursor]:
         """One cursor for each partition whose owner responded."""
 
-    @property
-    def group(self) -> global___Group: ...
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupMember]:
+    @_builtins.property
+    def group(self) -> Global___Group: ...
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupMember]:
         """The connected consumers, as reported by the partition owners that responded."""
 
-    @property
-    def failing(self) -> global___FailingEvent:
+    @_builtins.property
+    def failing(self) -> Global___FailingEvent:
         """Present if the oldest retrying event of a partition has failed at least 5 times. Of several such events, this is
         the one with the most failures.
         """
@@ -1390,577 +1557,658 @@ class GroupDescription(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        cursors: collections.abc.Iterable[global___GroupCursor] | None = ...,
-        group: global___Group | None = ...,
-        members: collections.abc.Iterable[global___GroupMember] | None = ...,
-        failing: global___FailingEvent | None = ...,
+        name: _builtins.str = ...,
+        cursors: _abc.Iterable[Global___GroupCursor] | None = ...,
+        group: Global___Group | None = ...,
+        members: _abc.Iterable[Global___GroupMember] | None = ...,
+        failing: Global___FailingEvent | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["failing", b"failing", "group", b"group"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "failing", b"failing", "group", b"group", "members", b"members", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "group", b"group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursors", b"cursors", "failing", b"failing", "group", b"group", "members", b"members", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GroupDescription = GroupDescription
+Global___GroupDescription: _TypeAlias = GroupDescription  # noqa: Y015
 
-@typing.final
-class FailingEvent(google.protobuf.message.Message):
+@_typing.final
+class FailingEvent(_message.Message):
     """An event that keeps failing."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    FAILURES_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    offset: builtins.int
-    failures: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
+    failures: _builtins.int
     """Number of failed deliveries."""
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
-        failures: builtins.int = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        failures: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["failures", b"failures", "offset", b"offset", "partition", b"partition"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures", "offset", b"offset", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FailingEvent = FailingEvent
+Global___FailingEvent: _TypeAlias = FailingEvent  # noqa: Y015
 
-@typing.final
-class GroupMember(google.protobuf.message.Message):
+@_typing.final
+class GroupMember(_message.Message):
     """A connected subscriber."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    PRINCIPAL_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """A random ID, generated for each subscription."""
-    node: builtins.str
+    node: _builtins.str
     """Name of the node it is connected to."""
-    address: builtins.str
+    address: _builtins.str
     """The client's address, as `IP:port`."""
-    principal: builtins.str
+    principal: _builtins.str
     """The authenticated identity, or `anonymous`."""
-    name: builtins.str
+    name: _builtins.str
     """The name that the subscriber chose, if any."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        node: builtins.str = ...,
-        address: builtins.str = ...,
-        principal: builtins.str = ...,
-        name: builtins.str = ...,
+        id: _builtins.int = ...,
+        node: _builtins.str = ...,
+        address: _builtins.str = ...,
+        principal: _builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "id", b"id", "name", b"name", "node", b"node", "principal", b"principal"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "id", b"id", "name", b"name", "node", b"node", "principal", b"principal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GroupMember = GroupMember
+Global___GroupMember: _TypeAlias = GroupMember  # noqa: Y015
 
-@typing.final
-class GroupCursor(google.protobuf.message.Message):
+@_typing.final
+class GroupCursor(_message.Message):
     """A group's progress in one partition."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    ACKED_BELOW_FIELD_NUMBER: builtins.int
-    LAG_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    ACKED_FIELD_NUMBER: builtins.int
-    RETRYING_FIELD_NUMBER: builtins.int
-    EXPIRED_FIELD_NUMBER: builtins.int
-    MISSED_FIELD_NUMBER: builtins.int
-    IN_FLIGHT_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    acked_below: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    ACKED_BELOW_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    ACKED_FIELD_NUMBER: _builtins.int
+    RETRYING_FIELD_NUMBER: _builtins.int
+    EXPIRED_FIELD_NUMBER: _builtins.int
+    MISSED_FIELD_NUMBER: _builtins.int
+    IN_FLIGHT_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    acked_below: _builtins.int
     """All events below this offset are acked."""
-    lag: builtins.int
+    lag: _builtins.int
     """Number of stored events that are not acked: the end offset minus the events acked below and above `acked_below`."""
-    end_offset: builtins.int
+    end_offset: _builtins.int
     """The offset that the partition's next event will get."""
-    retrying: builtins.int
+    retrying: _builtins.int
     """Number of events awaiting redelivery, after a failure or on request."""
-    expired: builtins.int
+    expired: _builtins.int
     """Number of events skipped because their time to live expired."""
-    missed: builtins.int
+    missed: _builtins.int
     """Number of events that retention deleted before the group handled them."""
-    in_flight: builtins.int
+    in_flight: _builtins.int
     """Number of events delivered to consumers and not yet acked. The value may be slightly out of date."""
-    @property
-    def acked(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___AckedRange]:
+    @_builtins.property
+    def acked(self) -> _containers.RepeatedCompositeFieldContainer[Global___AckedRange]:
         """The acked ranges above `acked_below`, in ascending order. Only the first 1,000 are listed."""
 
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        acked_below: builtins.int = ...,
-        lag: builtins.int = ...,
-        end_offset: builtins.int = ...,
-        acked: collections.abc.Iterable[global___AckedRange] | None = ...,
-        retrying: builtins.int = ...,
-        expired: builtins.int = ...,
-        missed: builtins.int = ...,
-        in_flight: builtins.int = ...,
+        partition: _builtins.int = ...,
+        acked_below: _builtins.int = ...,
+        lag: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        acked: _abc.Iterable[Global___AckedRange] | None = ...,
+        retrying: _builtins.int = ...,
+        expired: _builtins.int = ...,
+        missed: _builtins.int = ...,
+        in_flight: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["acked", b"acked", "acked_below", b"acked_below", "end_offset", b"end_offset", "expired", b"expired", "in_flight", b"in_flight", "lag", b"lag", "missed", b"missed", "partition", b"partition", "retrying", b"retrying"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acked", b"acked", "acked_below", b"acked_below", "end_offset", b"end_offset", "expired", b"expired", "in_flight", b"in_flight", "lag", b"lag", "missed", b"missed", "partition", b"partition", "retrying", b"retrying"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GroupCursor = GroupCursor
+Global___GroupCursor: _TypeAlias = GroupCursor  # noqa: Y015
 
-@typing.final
-class AckedRange(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class AckedRange(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FIRST_FIELD_NUMBER: builtins.int
-    LAST_FIELD_NUMBER: builtins.int
-    first: builtins.int
-    last: builtins.int
+    FIRST_FIELD_NUMBER: _builtins.int
+    LAST_FIELD_NUMBER: _builtins.int
+    first: _builtins.int
+    last: _builtins.int
     def __init__(
         self,
         *,
-        first: builtins.int = ...,
-        last: builtins.int = ...,
+        first: _builtins.int = ...,
+        last: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first", b"first", "last", b"last"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first", b"first", "last", b"last"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AckedRange = AckedRange
+Global___AckedRange: _TypeAlias = AckedRange  # noqa: Y015
 
-@typing.final
-class DescribeFlowRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeFlowRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    RESPONSE_MS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    RESPONSE_MS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
     """The group to describe. If empty, all groups of the topic are described."""
-    response_ms: builtins.int
+    response_ms: _builtins.int
     """Target response time for 99% of events, in milliseconds, used to compute `consumers_needed`. 0 skips that
     computation.
     """
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        response_ms: builtins.int = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        response_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "response_ms", b"response_ms", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "namespace", b"namespace", "response_ms", b"response_ms", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeFlowRequest = DescribeFlowRequest
+Global___DescribeFlowRequest: _TypeAlias = DescribeFlowRequest  # noqa: Y015
 
-@typing.final
-class DescribeFlowResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeFlowResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUPS_FIELD_NUMBER: builtins.int
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupFlow]: ...
+    GROUPS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupFlow]: ...
     def __init__(
         self,
         *,
-        groups: collections.abc.Iterable[global___GroupFlow] | None = ...,
+        groups: _abc.Iterable[Global___GroupFlow] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["groups", b"groups"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeFlowResponse = DescribeFlowResponse
+Global___DescribeFlowResponse: _TypeAlias = DescribeFlowResponse  # noqa: Y015
 
-@typing.final
-class GroupFlow(google.protobuf.message.Message):
+@_typing.final
+class GroupFlow(_message.Message):
     """Throughput and latency of a group. Times are means. A value of 0 means that it was not measured, because the group
     had no consumer or no event arrived.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUP_FIELD_NUMBER: builtins.int
-    OVER_MS_FIELD_NUMBER: builtins.int
-    ARRIVALS_PER_S_FIELD_NUMBER: builtins.int
-    CONSUMED_PER_S_FIELD_NUMBER: builtins.int
-    CONSUMERS_FIELD_NUMBER: builtins.int
-    SERVICE_MS_FIELD_NUMBER: builtins.int
-    UTILISATION_FIELD_NUMBER: builtins.int
-    IN_FLIGHT_FIELD_NUMBER: builtins.int
-    WAITING_FIELD_NUMBER: builtins.int
-    WAIT_MS_FIELD_NUMBER: builtins.int
-    RESPONSE_MS_FIELD_NUMBER: builtins.int
-    PREDICTED_FIELD_NUMBER: builtins.int
-    CONSUMERS_NEEDED_FIELD_NUMBER: builtins.int
-    WAY_FIELD_NUMBER: builtins.int
-    group: builtins.str
-    over_ms: builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    OVER_MS_FIELD_NUMBER: _builtins.int
+    ARRIVALS_PER_S_FIELD_NUMBER: _builtins.int
+    CONSUMED_PER_S_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
+    SERVICE_MS_FIELD_NUMBER: _builtins.int
+    UTILISATION_FIELD_NUMBER: _builtins.int
+    IN_FLIGHT_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    WAIT_MS_FIELD_NUMBER: _builtins.int
+    RESPONSE_MS_FIELD_NUMBER: _builtins.int
+    PREDICTED_FIELD_NUMBER: _builtins.int
+    CONSUMERS_NEEDED_FIELD_NUMBER: _builtins.int
+    WAY_FIELD_NUMBER: _builtins.int
+    group: _builtins.str
+    over_ms: _builtins.int
     """Length of the measurement window in milliseconds: at most 60,000."""
-    arrivals_per_s: builtins.float
+    arrivals_per_s: _builtins.float
     """Events stored for the group, per second."""
-    consumed_per_s: builtins.float
+    consumed_per_s: _builtins.float
     """Events acked by consumers, per second."""
-    consumers: builtins.int
+    consumers: _builtins.int
     """Number of connected consumers (the servers, in queueing terms)."""
-    service_ms: builtins.float
+    service_ms: _builtins.float
     """Time a consumer spends processing one event."""
-    utilisation: builtins.float
+    utilisation: _builtins.float
     """Arrival rate divided by the combined capacity of all consumers. At 1 or more, the lag grows."""
-    in_flight: builtins.int
+    in_flight: _builtins.int
     """Number of events being processed by consumers."""
-    waiting: builtins.int
+    waiting: _builtins.int
     """Number of events waiting for a consumer."""
-    wait_ms: builtins.float
+    wait_ms: _builtins.float
     """Time from storing an event until a consumer starts processing it."""
-    response_ms: builtins.float
+    response_ms: _builtins.float
     """Time from storing an event until it is acked."""
-    consumers_needed: builtins.int
+    consumers_needed: _builtins.int
     """The minimum number of consumers that handles 99% of events within the request's `response_ms`. Absent if no number
     is enough, or if no target was given.
     """
-    @property
-    def predicted(self) -> global___FlowPrediction:
+    @_builtins.property
+    def predicted(self) -> Global___FlowPrediction:
         """Prediction of an M/M/c queue with the measured arrival rate, consumer count and service time. Absent if that queue
         would grow without bound.
         """
 
-    @property
-    def way(self) -> global___EventsWay:
+    @_builtins.property
+    def way(self) -> Global___EventsWay:
         """The event lifecycle. Absent until at least one event has reached a final state."""
 
     def __init__(
         self,
         *,
-        group: builtins.str = ...,
-        over_ms: builtins.int = ...,
-        arrivals_per_s: builtins.float = ...,
-        consumed_per_s: builtins.float = ...,
-        consumers: builtins.int = ...,
-        service_ms: builtins.float = ...,
-        utilisation: builtins.float = ...,
-        in_flight: builtins.int = ...,
-        waiting: builtins.int = ...,
-        wait_ms: builtins.float = ...,
-        response_ms: builtins.float = ...,
-        predicted: global___FlowPrediction | None = ...,
-        consumers_needed: builtins.int | None = ...,
-        way: global___EventsWay | None = ...,
+        group: _builtins.str = ...,
+        over_ms: _builtins.int = ...,
+        arrivals_per_s: _builtins.float = ...,
+        consumed_per_s: _builtins.float = ...,
+        consumers: _builtins.int = ...,
+        service_ms: _builtins.float = ...,
+        utilisation: _builtins.float = ...,
+        in_flight: _builtins.int = ...,
+        waiting: _builtins.int = ...,
+        wait_ms: _builtins.float = ...,
+        response_ms: _builtins.float = ...,
+        predicted: Global___FlowPrediction | None = ...,
+        consumers_needed: _builtins.int | None = ...,
+        way: Global___EventsWay | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_consumers_needed", b"_consumers_needed", "consumers_needed", b"consumers_needed", "predicted", b"predicted", "way", b"way"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_consumers_needed", b"_consumers_needed", "arrivals_per_s", b"arrivals_per_s", "consumed_per_s", b"consumed_per_s", "consumers", b"consumers", "consumers_needed", b"consumers_needed", "group", b"group", "in_flight", b"in_flight", "over_ms", b"over_ms", "predicted", b"predicted", "response_ms", b"response_ms", "service_ms", b"service_ms", "utilisation", b"utilisation", "wait_ms", b"wait_ms", "waiting", b"waiting", "way", b"way"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_consumers_needed", b"_consumers_needed"]) -> typing.Literal["consumers_needed"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_consumers_needed", b"_consumers_needed", "consumers_needed", b"consumers_needed", "predicted", b"predicted", "way", b"way"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_consumers_needed", b"_consumers_needed", "arrivals_per_s", b"arrivals_per_s", "consumed_per_s", b"consumed_per_s", "consumers", b"consumers", "consumers_needed", b"consumers_needed", "group", b"group", "in_flight", b"in_flight", "over_ms", b"over_ms", "predicted", b"predicted", "response_ms", b"response_ms", "service_ms", b"service_ms", "utilisation", b"utilisation", "wait_ms", b"wait_ms", "waiting", b"waiting", "way", b"way"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__consumers_needed: _TypeAlias = _typing.Literal["consumers_needed"]  # noqa: Y015
+    _WhichOneofArgType__consumers_needed: _TypeAlias = _typing.Literal["_consumers_needed", b"_consumers_needed"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__consumers_needed) -> _WhichOneofReturnType__consumers_needed | None: ...
 
-global___GroupFlow = GroupFlow
+Global___GroupFlow: _TypeAlias = GroupFlow  # noqa: Y015
 
-@typing.final
-class FlowPrediction(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class FlowPrediction(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    WAITING_PROBABILITY_FIELD_NUMBER: builtins.int
-    WAITING_FIELD_NUMBER: builtins.int
-    WAIT_MS_FIELD_NUMBER: builtins.int
-    RESPONSE_MS_FIELD_NUMBER: builtins.int
-    RESPONSE_P99_MS_FIELD_NUMBER: builtins.int
-    waiting_probability: builtins.float
+    WAITING_PROBABILITY_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    WAIT_MS_FIELD_NUMBER: _builtins.int
+    RESPONSE_MS_FIELD_NUMBER: _builtins.int
+    RESPONSE_P99_MS_FIELD_NUMBER: _builtins.int
+    waiting_probability: _builtins.float
     """Probability that an event has to wait (Erlang C)."""
-    waiting: builtins.float
-    wait_ms: builtins.float
-    response_ms: builtins.float
-    response_p99_ms: builtins.float
+    waiting: _builtins.float
+    wait_ms: _builtins.float
+    response_ms: _builtins.float
+    response_p99_ms: _builtins.float
     """99th percentile of the response time."""
     def __init__(
         self,
         *,
-        waiting_probability: builtins.float = ...,
-        waiting: builtins.float = ...,
-        wait_ms: builtins.float = ...,
-        response_ms: builtins.float = ...,
-        response_p99_ms: builtins.float = ...,
+        waiting_probability: _builtins.float = ...,
+        waiting: _builtins.float = ...,
+        wait_ms: _builtins.float = ...,
+        response_ms: _builtins.float = ...,
+        response_p99_ms: _builtins.float = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["response_ms", b"response_ms", "response_p99_ms", b"response_p99_ms", "wait_ms", b"wait_ms", "waiting", b"waiting", "waiting_probability", b"waiting_probability"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["response_ms", b"response_ms", "response_p99_ms", b"response_p99_ms", "wait_ms", b"wait_ms", "waiting", b"waiting", "waiting_probability", b"waiting_probability"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FlowPrediction = FlowPrediction
+Global___FlowPrediction: _TypeAlias = FlowPrediction  # noqa: Y015
 
-@typing.final
-class EventsWay(google.protobuf.message.Message):
+@_typing.final
+class EventsWay(_message.Message):
     """The event lifecycle, from generation through transport and handling to a final state, modelled as an absorbing Markov
     chain.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSPORT_MS_FIELD_NUMBER: builtins.int
-    CONSUMED_FIELD_NUMBER: builtins.int
-    PARKED_FIELD_NUMBER: builtins.int
-    EXPIRED_FIELD_NUMBER: builtins.int
-    DELIVERIES_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    transport_ms: builtins.float
+    TRANSPORT_MS_FIELD_NUMBER: _builtins.int
+    CONSUMED_FIELD_NUMBER: _builtins.int
+    PARKED_FIELD_NUMBER: _builtins.int
+    EXPIRED_FIELD_NUMBER: _builtins.int
+    DELIVERIES_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    transport_ms: _builtins.float
     """Time from an event's occurrence until it is stored."""
-    consumed: builtins.float
+    consumed: _builtins.float
     """Probability that an event is consumed. `consumed`, `parked` and `expired` add up to 1."""
-    parked: builtins.float
-    expired: builtins.float
-    deliveries: builtins.float
+    parked: _builtins.float
+    expired: _builtins.float
+    deliveries: _builtins.float
     """Mean number of deliveries per event."""
-    time_ms: builtins.float
+    time_ms: _builtins.float
     """Time from an event's occurrence until it reaches a final state."""
     def __init__(
         self,
         *,
-        transport_ms: builtins.float = ...,
-        consumed: builtins.float = ...,
-        parked: builtins.float = ...,
-        expired: builtins.float = ...,
-        deliveries: builtins.float = ...,
-        time_ms: builtins.float = ...,
+        transport_ms: _builtins.float = ...,
+        consumed: _builtins.float = ...,
+        parked: _builtins.float = ...,
+        expired: _builtins.float = ...,
+        deliveries: _builtins.float = ...,
+        time_ms: _builtins.float = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["consumed", b"consumed", "deliveries", b"deliveries", "expired", b"expired", "parked", b"parked", "time_ms", b"time_ms", "transport_ms", b"transport_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumed", b"consumed", "deliveries", b"deliveries", "expired", b"expired", "parked", b"parked", "time_ms", b"time_ms", "transport_ms", b"transport_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EventsWay = EventsWay
+Global___EventsWay: _TypeAlias = EventsWay  # noqa: Y015
 
-@typing.final
-class ListGroupsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListGroupsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    TOPIC_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    topic: builtins.str
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    topic: _builtins.str
     """If empty, the groups of all topics are listed."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        topic: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        namespace: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListGroupsRequest = ListGroupsRequest
+Global___ListGroupsRequest: _TypeAlias = ListGroupsRequest  # noqa: Y015
 
-@typing.final
-class ListGroupsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListGroupsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUPS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    GROUPS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Group]: ...
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___Group]: ...
     def __init__(
         self,
         *,
-        groups: collections.abc.Iterable[global___Group] | None = ...,
-        next_page_token: builtins.str = ...,
+        groups: _abc.Iterable[Global___Group] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["groups", b"groups", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListGroupsResponse = ListGroupsResponse
+Global___ListGroupsResponse: _TypeAlias = ListGroupsResponse  # noqa: Y015
 
-@typing.final
-class DescribeGroupRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeGroupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeGroupRequest = DescribeGroupRequest
+Global___DescribeGroupRequest: _TypeAlias = DescribeGroupRequest  # noqa: Y015
 
-@typing.final
-class DeleteGroupRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteGroupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteGroupRequest = DeleteGroupRequest
+Global___DeleteGroupRequest: _TypeAlias = DeleteGroupRequest  # noqa: Y015
 
-@typing.final
-class DeleteGroupResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteGroupResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteGroupResponse = DeleteGroupResponse
+Global___DeleteGroupResponse: _TypeAlias = DeleteGroupResponse  # noqa: Y015
 
-@typing.final
-class ListTopicsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListTopicsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
     """The namespace to list, or `*` for all namespaces."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        namespace: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListTopicsRequest = ListTopicsRequest
+Global___ListTopicsRequest: _TypeAlias = ListTopicsRequest  # noqa: Y015
 
-@typing.final
-class ListTopicsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListTopicsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPICS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    TOPICS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def topics(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Topic]: ...
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___Topic]: ...
     def __init__(
         self,
         *,
-        topics: collections.abc.Iterable[global___Topic] | None = ...,
-        next_page_token: builtins.str = ...,
+        topics: _abc.Iterable[Global___Topic] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "topics", b"topics"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListTopicsResponse = ListTopicsResponse
+Global___ListTopicsResponse: _TypeAlias = ListTopicsResponse  # noqa: Y015
 
-@typing.final
-class DeleteTopicRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteTopicRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteTopicRequest = DeleteTopicRequest
+Global___DeleteTopicRequest: _TypeAlias = DeleteTopicRequest  # noqa: Y015
 
-@typing.final
-class DeleteTopicResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteTopicResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteTopicResponse = DeleteTopicResponse
+Global___DeleteTopicResponse: _TypeAlias = DeleteTopicResponse  # noqa: Y015
 
-@typing.final
-class Event(google.protobuf.message.Message):
+@_typing.final
+class Event(_message.Message):
     """An event, with the attributes defined by CloudEvents. A packed batch holds one encoded `Event` per record."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class HeadersEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class HeadersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    KEY_FIELD_NUMBER: builtins.int
-    DATA_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    SOURCE_FIELD_NUMBER: builtins.int
-    TYPE_FIELD_NUMBER: builtins.int
-    SUBJECT_FIELD_NUMBER: builtins.int
-    DATACONTENTTYPE_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    HEADERS_FIELD_NUMBER: builtins.int
-    TTL_S_FIELD_NUMBER: builtins.int
-    DELIVER_AT_MS_FIELD_NUMBER: builtins.int
-    EMPTY_KEY_FIELD_NUMBER: builtins.int
-    NULL_DATA_FIELD_NUMBER: builtins.int
-    RAW_HEADERS_FIELD_NUMBER: builtins.int
-    key: builtins.bytes
+    KEY_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    DATACONTENTTYPE_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    TTL_S_FIELD_NUMBER: _builtins.int
+    DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    EMPTY_KEY_FIELD_NUMBER: _builtins.int
+    NULL_DATA_FIELD_NUMBER: _builtins.int
+    RAW_HEADERS_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
     """Determines the partition and the order: events with the same key are delivered in order. Events with an empty key
     are unordered, and are spread over the partitions in turn, or by `source` and `id` if the topic deduplicates.
     """
-    data: builtins.bytes
+    data: _builtins.bytes
     """The payload, as opaque bytes."""
-    id: builtins.str
-    source: builtins.str
-    type: builtins.str
-    subject: builtins.str
-    datacontenttype: builtins.str
-    time_ms: builtins.int
+    id: _builtins.str
+    source: _builtins.str
+    type: _builtins.str
+    subject: _builtins.str
+    datacontenttype: _builtins.str
+    time_ms: _builtins.int
     """When the event occurred, as Unix time in milliseconds. If 0, it is set when the event is packed into a batch."""
-    ttl_s: builtins.int
+    ttl_s: _builtins.int
     """Time to live in seconds, counted from when the event is stored. Groups skip an expired event; observers still
     receive it. On a compacted topic, the key is then deleted with a tombstone, unless it has a newer event. 0 means no
     expiry.
     """
-    deliver_at_ms: builtins.int
+    deliver_at_ms: _builtins.int
     """Delays the event until this time, when it gets its offset. Unix time in milliseconds, at most 400 days ahead; 0 or
     a past time means no delay. The receipt of a delayed event holds a ticket (see `weft.v1.Schedules/DescribeTicket`).
     """
-    empty_key: builtins.bool
+    empty_key: _builtins.bool
     """Distinguishes a zero-length key from a missing (null) key. `key` must be empty. Neither has an order.
     A compacted topic accepts a zero-length key from Kafka producers, and keeps its latest event.
     """
-    null_data: builtins.bool
+    null_data: _builtins.bool
     """Distinguishes a missing (null) payload from a zero-length one. `data` must be empty."""
-    @property
-    def headers(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """At most 64 headers and 16 KiB in total. A name has at most 128 bytes."""
 
-    @property
-    def raw_headers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RawHeader]:
+    @_builtins.property
+    def raw_headers(self) -> _containers.RepeatedCompositeFieldContainer[Global___RawHeader]:
         """Headers that keep their order, may repeat a name, and have binary or null values. They are independent of
         `headers`. Filters do not read them. At most 1,024, of any size. If the last one is named `weft-packed-headers`, it
         holds the remaining headers of a Kafka record, in Kafka's encoding.
@@ -1969,161 +2217,184 @@ class Event(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        key: builtins.bytes = ...,
-        data: builtins.bytes = ...,
-        id: builtins.str = ...,
-        source: builtins.str = ...,
-        type: builtins.str = ...,
-        subject: builtins.str = ...,
-        datacontenttype: builtins.str = ...,
-        time_ms: builtins.int = ...,
-        headers: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        ttl_s: builtins.int = ...,
-        deliver_at_ms: builtins.int = ...,
-        empty_key: builtins.bool = ...,
-        null_data: builtins.bool = ...,
-        raw_headers: collections.abc.Iterable[global___RawHeader] | None = ...,
+        key: _builtins.bytes = ...,
+        data: _builtins.bytes = ...,
+        id: _builtins.str = ...,
+        source: _builtins.str = ...,
+        type: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        datacontenttype: _builtins.str = ...,
+        time_ms: _builtins.int = ...,
+        headers: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        ttl_s: _builtins.int = ...,
+        deliver_at_ms: _builtins.int = ...,
+        empty_key: _builtins.bool = ...,
+        null_data: _builtins.bool = ...,
+        raw_headers: _abc.Iterable[Global___RawHeader] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["data", b"data", "datacontenttype", b"datacontenttype", "deliver_at_ms", b"deliver_at_ms", "empty_key", b"empty_key", "headers", b"headers", "id", b"id", "key", b"key", "null_data", b"null_data", "raw_headers", b"raw_headers", "source", b"source", "subject", b"subject", "time_ms", b"time_ms", "ttl_s", b"ttl_s", "type", b"type"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "datacontenttype", b"datacontenttype", "deliver_at_ms", b"deliver_at_ms", "empty_key", b"empty_key", "headers", b"headers", "id", b"id", "key", b"key", "null_data", b"null_data", "raw_headers", b"raw_headers", "source", b"source", "subject", b"subject", "time_ms", b"time_ms", "ttl_s", b"ttl_s", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Event = Event
+Global___Event: _TypeAlias = Event  # noqa: Y015
 
-@typing.final
-class RawHeader(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RawHeader(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    value: builtins.bytes
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    value: _builtins.bytes
     """Absent for a null value."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        value: builtins.bytes | None = ...,
+        name: _builtins.str = ...,
+        value: _builtins.bytes | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_value", b"_value", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_value", b"_value", "name", b"name", "value", b"value"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_value", b"_value"]) -> typing.Literal["value"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "name", b"name", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
+    _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__value) -> _WhichOneofReturnType__value | None: ...
 
-global___RawHeader = RawHeader
+Global___RawHeader: _TypeAlias = RawHeader  # noqa: Y015
 
-@typing.final
-class StoredEvent(google.protobuf.message.Message):
+@_typing.final
+class StoredEvent(_message.Message):
     """An event with its position in the topic."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    offset: builtins.int
-    @property
-    def event(self) -> global___Event: ...
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
+    @_builtins.property
+    def event(self) -> Global___Event: ...
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
-        event: global___Event | None = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        event: Global___Event | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["event", b"event"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["event", b"event", "offset", b"offset", "partition", b"partition"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "offset", b"offset", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StoredEvent = StoredEvent
+Global___StoredEvent: _TypeAlias = StoredEvent  # noqa: Y015
 
-@typing.final
-class Condition(google.protobuf.message.Message):
+@_typing.final
+class Condition(_message.Message):
     """The condition of a conditional publish, which requires a compacted topic. The event must have a key and no delay. If
     the condition does not hold, the event is rejected with CONDITION_FAILED.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OFFSET_FIELD_NUMBER: builtins.int
-    ABSENT_FIELD_NUMBER: builtins.int
-    offset: builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    ABSENT_FIELD_NUMBER: _builtins.int
+    offset: _builtins.int
     """The key has a value, and its latest event has this offset."""
-    absent: builtins.bool
+    absent: _builtins.bool
     """Must be true: the key has no event, has expired, or its latest event is a tombstone."""
     def __init__(
         self,
         *,
-        offset: builtins.int = ...,
-        absent: builtins.bool = ...,
+        offset: _builtins.int = ...,
+        absent: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["absent", b"absent", "expected", b"expected", "offset", b"offset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["absent", b"absent", "expected", b"expected", "offset", b"offset"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["expected", b"expected"]) -> typing.Literal["offset", "absent"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["absent", b"absent", "expected", b"expected", "offset", b"offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent", b"absent", "expected", b"expected", "offset", b"offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_expected: _TypeAlias = _typing.Literal["offset", "absent"]  # noqa: Y015
+    _WhichOneofArgType_expected: _TypeAlias = _typing.Literal["expected", b"expected"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_expected) -> _WhichOneofReturnType_expected | None: ...
 
-global___Condition = Condition
+Global___Condition: _TypeAlias = Condition  # noqa: Y015
 
-@typing.final
-class GetKeyRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class GetKeyRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    key: builtins.bytes
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    key: _builtins.bytes
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        key: builtins.bytes = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        key: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetKeyRequest = GetKeyRequest
+Global___GetKeyRequest: _TypeAlias = GetKeyRequest  # noqa: Y015
 
-@typing.final
-class GetKeyResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class GetKeyResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class EndOffsetsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class EndOffsetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.int
-        value: builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
         def __init__(
             self,
             *,
-            key: builtins.int = ...,
-            value: builtins.int = ...,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    LATEST_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    TOPIC_ID_FIELD_NUMBER: builtins.int
-    EXPIRES_MS_FIELD_NUMBER: builtins.int
-    EXPIRES_KEYS_FIELD_NUMBER: builtins.int
-    END_OFFSETS_FIELD_NUMBER: builtins.int
-    partition: builtins.int
+    LATEST_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    EXPIRES_KEYS_FIELD_NUMBER: _builtins.int
+    END_OFFSETS_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
     """The key's partition."""
-    end_offset: builtins.int
+    end_offset: _builtins.int
     """The partition's end offset at the time of the read. An observer that starts there receives every later change."""
-    topic_id: builtins.int
+    topic_id: _builtins.int
     """The topic's ID, for `SubscribeOpen.topic_id`."""
-    expires_ms: builtins.int
+    expires_ms: _builtins.int
     """When the value expires, as Unix time in milliseconds by the shard's log time; 0 if it has no time to live."""
-    expires_keys: builtins.bool
+    expires_keys: _builtins.bool
     """Always true. The SDKs of 0.6 take no lock without it."""
-    @property
-    def latest(self) -> global___StoredEvent:
+    @_builtins.property
+    def latest(self) -> Global___StoredEvent:
         """Absent if the key has no event, has expired, or its latest event is a tombstone."""
 
-    @property
-    def end_offsets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+    @_builtins.property
+    def end_offsets(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """Set if a Kafka producer has put keys in other partitions than the topic's partitioner selects: the end offsets of
         all partitions. An observer must start at these to receive every later change.
         """
@@ -2131,552 +2402,620 @@ class GetKeyResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        latest: global___StoredEvent | None = ...,
-        partition: builtins.int = ...,
-        end_offset: builtins.int = ...,
-        topic_id: builtins.int = ...,
-        expires_ms: builtins.int = ...,
-        expires_keys: builtins.bool = ...,
-        end_offsets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
+        latest: Global___StoredEvent | None = ...,
+        partition: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        topic_id: _builtins.int = ...,
+        expires_ms: _builtins.int = ...,
+        expires_keys: _builtins.bool = ...,
+        end_offsets: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["latest", b"latest"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["end_offset", b"end_offset", "end_offsets", b"end_offsets", "expires_keys", b"expires_keys", "expires_ms", b"expires_ms", "latest", b"latest", "partition", b"partition", "topic_id", b"topic_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["latest", b"latest"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "end_offsets", b"end_offsets", "expires_keys", b"expires_keys", "expires_ms", b"expires_ms", "latest", b"latest", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetKeyResponse = GetKeyResponse
+Global___GetKeyResponse: _TypeAlias = GetKeyResponse  # noqa: Y015
 
-@typing.final
-class PublishRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PublishRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    ACK_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    GROUPS_FIELD_NUMBER: builtins.int
-    HANDLED_TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    CONDITION_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    ack: global___Ack.ValueType
-    handled_timeout_ms: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    ACK_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    HANDLED_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    CONDITION_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    ack: Global___Ack.ValueType
+    handled_timeout_ms: _builtins.int
     """With HANDLED, how long to wait for the groups, in milliseconds: 1 to 3,600,000. 0 selects the default, 30,000. On
     timeout the receipt reports COMMITTED: the event is stored and may still be handled.
     """
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]: ...
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]: ...
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """With HANDLED, the groups to wait for. If empty, the publish waits for all groups of the topic."""
 
-    @property
-    def condition(self) -> global___Condition:
+    @_builtins.property
+    def condition(self) -> Global___Condition:
         """Makes the publish conditional. The request must have exactly one event, and `ack` must not be ACCEPTED."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        ack: global___Ack.ValueType = ...,
-        events: collections.abc.Iterable[global___Event] | None = ...,
-        groups: collections.abc.Iterable[builtins.str] | None = ...,
-        handled_timeout_ms: builtins.int = ...,
-        condition: global___Condition | None = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        ack: Global___Ack.ValueType = ...,
+        events: _abc.Iterable[Global___Event] | None = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
+        handled_timeout_ms: _builtins.int = ...,
+        condition: Global___Condition | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["condition", b"condition"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack", b"ack", "condition", b"condition", "events", b"events", "groups", b"groups", "handled_timeout_ms", b"handled_timeout_ms", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "condition", b"condition", "events", b"events", "groups", b"groups", "handled_timeout_ms", b"handled_timeout_ms", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishRequest = PublishRequest
+Global___PublishRequest: _TypeAlias = PublishRequest  # noqa: Y015
 
-@typing.final
-class PublishResponse(google.protobuf.message.Message):
+@_typing.final
+class PublishResponse(_message.Message):
     """One result per event, in request order."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESULTS_FIELD_NUMBER: builtins.int
-    @property
-    def results(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PublishResult]: ...
+    RESULTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___PublishResult]: ...
     def __init__(
         self,
         *,
-        results: collections.abc.Iterable[global___PublishResult] | None = ...,
+        results: _abc.Iterable[Global___PublishResult] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["results", b"results"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishResponse = PublishResponse
+Global___PublishResponse: _TypeAlias = PublishResponse  # noqa: Y015
 
-@typing.final
-class PublishResult(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PublishResult(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RECEIPT_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    @property
-    def receipt(self) -> global___Receipt: ...
-    @property
-    def error(self) -> weft.v1.errors_pb2.Error: ...
+    RECEIPT_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def receipt(self) -> Global___Receipt: ...
+    @_builtins.property
+    def error(self) -> _errors_pb2.Error: ...
     def __init__(
         self,
         *,
-        receipt: global___Receipt | None = ...,
-        error: weft.v1.errors_pb2.Error | None = ...,
+        receipt: Global___Receipt | None = ...,
+        error: _errors_pb2.Error | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["error", b"error", "receipt", b"receipt", "result", b"result"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["error", b"error", "receipt", b"receipt", "result", b"result"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["result", b"result"]) -> typing.Literal["receipt", "error"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "receipt", b"receipt", "result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "receipt", b"receipt", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_result: _TypeAlias = _typing.Literal["receipt", "error"]  # noqa: Y015
+    _WhichOneofArgType_result: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_result) -> _WhichOneofReturnType_result | None: ...
 
-global___PublishResult = PublishResult
+Global___PublishResult: _TypeAlias = PublishResult  # noqa: Y015
 
-@typing.final
-class Receipt(google.protobuf.message.Message):
+@_typing.final
+class Receipt(_message.Message):
     """A publish acknowledgement, which reports where the events are stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    ACK_FIELD_NUMBER: builtins.int
-    FSYNCED_NODES_FIELD_NUMBER: builtins.int
-    FSYNCED_ZONES_FIELD_NUMBER: builtins.int
-    DUPLICATE_FIELD_NUMBER: builtins.int
-    TICKET_FIELD_NUMBER: builtins.int
-    HANDLED_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    offset: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    ACK_FIELD_NUMBER: _builtins.int
+    FSYNCED_NODES_FIELD_NUMBER: _builtins.int
+    FSYNCED_ZONES_FIELD_NUMBER: _builtins.int
+    DUPLICATE_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
+    HANDLED_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
     """Offset of the first event. Absent with ACCEPTED and for delayed events."""
-    count: builtins.int
+    count: _builtins.int
     """Number of events that this receipt covers. Their offsets are consecutive."""
-    epoch: builtins.int
+    epoch: _builtins.int
     """Epoch of the owner that committed the events."""
-    ack: global___Ack.ValueType
+    ack: Global___Ack.ValueType
     """The level reached. A HANDLED publish reports COMMITTED if the groups timed out or their outcome is no longer
     retained.
     """
-    duplicate: builtins.bool
+    duplicate: _builtins.bool
     """True if the same producer sequence number or event ID was already stored. This is then the original receipt."""
-    ticket: builtins.int
+    ticket: _builtins.int
     """For delayed events, the ticket (ID) of the first event. The other events have consecutive tickets."""
-    @property
-    def fsynced_nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fsynced_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the nodes known to have fsynced the events at commit time: at least a majority of the replicas."""
 
-    @property
-    def fsynced_zones(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fsynced_zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The distinct zones of those nodes."""
 
-    @property
-    def handled(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Handled]:
+    @_builtins.property
+    def handled(self) -> _containers.RepeatedCompositeFieldContainer[Global___Handled]:
         """With HANDLED, the outcome for each event and group, sorted by event and group."""
 
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        offset: builtins.int | None = ...,
-        count: builtins.int = ...,
-        epoch: builtins.int = ...,
-        ack: global___Ack.ValueType = ...,
-        fsynced_nodes: collections.abc.Iterable[builtins.str] | None = ...,
-        fsynced_zones: collections.abc.Iterable[builtins.str] | None = ...,
-        duplicate: builtins.bool = ...,
-        ticket: builtins.int | None = ...,
-        handled: collections.abc.Iterable[global___Handled] | None = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int | None = ...,
+        count: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        ack: Global___Ack.ValueType = ...,
+        fsynced_nodes: _abc.Iterable[_builtins.str] | None = ...,
+        fsynced_zones: _abc.Iterable[_builtins.str] | None = ...,
+        duplicate: _builtins.bool = ...,
+        ticket: _builtins.int | None = ...,
+        handled: _abc.Iterable[Global___Handled] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "offset", b"offset", "ticket", b"ticket"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "ack", b"ack", "count", b"count", "duplicate", b"duplicate", "epoch", b"epoch", "fsynced_nodes", b"fsynced_nodes", "fsynced_zones", b"fsynced_zones", "handled", b"handled", "offset", b"offset", "partition", b"partition", "ticket", b"ticket"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_offset", b"_offset"]) -> typing.Literal["offset"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ticket", b"_ticket"]) -> typing.Literal["ticket"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "offset", b"offset", "ticket", b"ticket"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "ack", b"ack", "count", b"count", "duplicate", b"duplicate", "epoch", b"epoch", "fsynced_nodes", b"fsynced_nodes", "fsynced_zones", b"fsynced_zones", "handled", b"handled", "offset", b"offset", "partition", b"partition", "ticket", b"ticket"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
+    _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
+    _WhichOneofReturnType__ticket: _TypeAlias = _typing.Literal["ticket"]  # noqa: Y015
+    _WhichOneofArgType__ticket: _TypeAlias = _typing.Literal["_ticket", b"_ticket"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ticket) -> _WhichOneofReturnType__ticket | None: ...
 
-global___Receipt = Receipt
+Global___Receipt: _TypeAlias = Receipt  # noqa: Y015
 
-@typing.final
-class Handled(google.protobuf.message.Message):
+@_typing.final
+class Handled(_message.Message):
     """The outcome of one event in one consumer group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENT_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    OUTCOME_FIELD_NUMBER: builtins.int
-    RESULT_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    event: builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    OUTCOME_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    event: _builtins.int
     """Zero-based index of the event within the receipt."""
-    group: builtins.str
+    group: _builtins.str
     """The group's name; empty if the group has since been deleted."""
-    outcome: global___HandledAs.ValueType
-    result: builtins.bytes
+    outcome: Global___HandledAs.ValueType
+    result: _builtins.bytes
     """The result that the consumer attached to its ack: at most 4 KiB."""
-    reason: builtins.str
+    reason: _builtins.str
     """With PARKED, why the event was parked. With ACKED, why the result was omitted, if it was."""
     def __init__(
         self,
         *,
-        event: builtins.int = ...,
-        group: builtins.str = ...,
-        outcome: global___HandledAs.ValueType = ...,
-        result: builtins.bytes = ...,
-        reason: builtins.str = ...,
+        event: _builtins.int = ...,
+        group: _builtins.str = ...,
+        outcome: Global___HandledAs.ValueType = ...,
+        result: _builtins.bytes = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["event", b"event", "group", b"group", "outcome", b"outcome", "reason", b"reason", "result", b"result"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "group", b"group", "outcome", b"outcome", "reason", b"reason", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Handled = Handled
+Global___Handled: _TypeAlias = Handled  # noqa: Y015
 
-@typing.final
-class RequestEvent(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RequestEvent(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    REPLIES_MAX_FIELD_NUMBER: builtins.int
-    ACK_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    timeout_ms: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    REPLIES_MAX_FIELD_NUMBER: _builtins.int
+    ACK_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    timeout_ms: _builtins.int
     """How long to wait for replies, in milliseconds: 1 to 600,000. 0 selects the default, 10,000."""
-    replies_max: builtins.int
+    replies_max: _builtins.int
     """Number of replies after which the request returns: 1 to 1,000. 0 selects the default, 1."""
-    ack: global___Ack.ValueType
+    ack: Global___Ack.ValueType
     """Defaults to ACCEPTED, with which the request can be lost and the client must retry it."""
-    @property
-    def event(self) -> global___Event: ...
+    @_builtins.property
+    def event(self) -> Global___Event: ...
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        event: global___Event | None = ...,
-        timeout_ms: builtins.int = ...,
-        replies_max: builtins.int = ...,
-        ack: global___Ack.ValueType = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        event: Global___Event | None = ...,
+        timeout_ms: _builtins.int = ...,
+        replies_max: _builtins.int = ...,
+        ack: Global___Ack.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["event", b"event"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack", b"ack", "event", b"event", "namespace", b"namespace", "replies_max", b"replies_max", "timeout_ms", b"timeout_ms", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "event", b"event", "namespace", b"namespace", "replies_max", b"replies_max", "timeout_ms", b"timeout_ms", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RequestEvent = RequestEvent
+Global___RequestEvent: _TypeAlias = RequestEvent  # noqa: Y015
 
-@typing.final
-class RequestReplies(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RequestReplies(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REPLIES_FIELD_NUMBER: builtins.int
-    @property
-    def replies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]:
+    REPLIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def replies(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """At least one reply, in order of arrival."""
 
     def __init__(
         self,
         *,
-        replies: collections.abc.Iterable[global___Event] | None = ...,
+        replies: _abc.Iterable[Global___Event] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["replies", b"replies"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["replies", b"replies"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RequestReplies = RequestReplies
+Global___RequestReplies: _TypeAlias = RequestReplies  # noqa: Y015
 
-@typing.final
-class ReplyEvent(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ReplyEvent(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REPLY_TO_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    reply_to: builtins.str
+    REPLY_TO_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    reply_to: _builtins.str
     """The `weft-reply-to` header of the request event."""
-    @property
-    def event(self) -> global___Event: ...
+    @_builtins.property
+    def event(self) -> Global___Event: ...
     def __init__(
         self,
         *,
-        reply_to: builtins.str = ...,
-        event: global___Event | None = ...,
+        reply_to: _builtins.str = ...,
+        event: Global___Event | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["event", b"event"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["event", b"event", "reply_to", b"reply_to"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "reply_to", b"reply_to"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReplyEvent = ReplyEvent
+Global___ReplyEvent: _TypeAlias = ReplyEvent  # noqa: Y015
 
-@typing.final
-class ReplyAnswer(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ReplyAnswer(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReplyAnswer = ReplyAnswer
+Global___ReplyAnswer: _TypeAlias = ReplyAnswer  # noqa: Y015
 
-@typing.final
-class PublishStreamRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PublishStreamRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OPEN_FIELD_NUMBER: builtins.int
-    BATCH_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    BATCHES_FIELD_NUMBER: builtins.int
-    @property
-    def open(self) -> global___PublishOpen: ...
-    @property
-    def batch(self) -> global___PublishBatch: ...
-    @property
-    def events(self) -> global___PublishEvents: ...
-    @property
-    def batches(self) -> global___PublishBatches: ...
+    OPEN_FIELD_NUMBER: _builtins.int
+    BATCH_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    BATCHES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def open(self) -> Global___PublishOpen: ...
+    @_builtins.property
+    def batch(self) -> Global___PublishBatch: ...
+    @_builtins.property
+    def events(self) -> Global___PublishEvents: ...
+    @_builtins.property
+    def batches(self) -> Global___PublishBatches: ...
     def __init__(
         self,
         *,
-        open: global___PublishOpen | None = ...,
-        batch: global___PublishBatch | None = ...,
-        events: global___PublishEvents | None = ...,
-        batches: global___PublishBatches | None = ...,
+        open: Global___PublishOpen | None = ...,
+        batch: Global___PublishBatch | None = ...,
+        events: Global___PublishEvents | None = ...,
+        batches: Global___PublishBatches | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["batch", b"batch", "batches", b"batches", "events", b"events", "frame", b"frame", "open", b"open"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["batch", b"batch", "batches", b"batches", "events", b"events", "frame", b"frame", "open", b"open"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["frame", b"frame"]) -> typing.Literal["open", "batch", "events", "batches"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "batches", b"batches", "events", b"events", "frame", b"frame", "open", b"open"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "batches", b"batches", "events", b"events", "frame", b"frame", "open", b"open"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_frame: _TypeAlias = _typing.Literal["open", "batch", "events", "batches"]  # noqa: Y015
+    _WhichOneofArgType_frame: _TypeAlias = _typing.Literal["frame", b"frame"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_frame) -> _WhichOneofReturnType_frame | None: ...
 
-global___PublishStreamRequest = PublishStreamRequest
+Global___PublishStreamRequest: _TypeAlias = PublishStreamRequest  # noqa: Y015
 
-@typing.final
-class PublishOpen(google.protobuf.message.Message):
+@_typing.final
+class PublishOpen(_message.Message):
     """The first frame of a publish stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    ACK_FIELD_NUMBER: builtins.int
-    GROUPS_FIELD_NUMBER: builtins.int
-    HANDLED_TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    WATCH_SETTINGS_FIELD_NUMBER: builtins.int
-    HEARTBEAT_MS_FIELD_NUMBER: builtins.int
-    TOPIC_ID_FIELD_NUMBER: builtins.int
-    PRODUCER_ID_FIELD_NUMBER: builtins.int
-    PRODUCER_EPOCH_FIELD_NUMBER: builtins.int
-    FOLLOWS_PARTITIONS_FIELD_NUMBER: builtins.int
-    KNOWN_PARTITIONS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    ack: global___Ack.ValueType
-    handled_timeout_ms: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    ACK_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    HANDLED_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    WATCH_SETTINGS_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PRODUCER_ID_FIELD_NUMBER: _builtins.int
+    PRODUCER_EPOCH_FIELD_NUMBER: _builtins.int
+    FOLLOWS_PARTITIONS_FIELD_NUMBER: _builtins.int
+    KNOWN_PARTITIONS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    ack: Global___Ack.ValueType
+    handled_timeout_ms: _builtins.int
     """See `PublishRequest.handled_timeout_ms`."""
-    watch_settings: builtins.bool
+    watch_settings: _builtins.bool
     """If true, the first response has `opened`, and so has a later one whenever the topic's settings change. The stream
     then also ends with UNKNOWN_TOPIC when the topic is deleted.
     """
-    heartbeat_ms: builtins.int
+    heartbeat_ms: _builtins.int
     """Interval between heartbeats, in milliseconds: 100 to 60,000. The node sends one whenever it has sent nothing for
     this long. 0, the default, disables them.
     """
-    topic_id: builtins.int
+    topic_id: _builtins.int
     """If not 0, the open fails with UNKNOWN_TOPIC unless the topic has this ID. Set it when reconnecting, to notice that
     the topic was deleted and created again.
     """
-    producer_id: builtins.int
+    producer_id: _builtins.int
     """The producer session from OpenProducer, which `batches` frames require."""
-    producer_epoch: builtins.int
-    follows_partitions: builtins.bool
+    producer_epoch: _builtins.int
+    follows_partitions: _builtins.bool
     """Set this if the client can handle a partition count that grows. `opened` then reports the current count, and is sent
     again when partitions are added. Otherwise it always reports the count with which the topic was created. Events
     that already have a partition keep it, also in a resend.
     """
-    known_partitions: builtins.int
+    known_partitions: _builtins.int
     """The highest partition count that the client has seen, or 0. A node that knows fewer partitions catches up first."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """See `PublishRequest.groups`."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        ack: global___Ack.ValueType = ...,
-        groups: collections.abc.Iterable[builtins.str] | None = ...,
-        handled_timeout_ms: builtins.int = ...,
-        watch_settings: builtins.bool = ...,
-        heartbeat_ms: builtins.int = ...,
-        topic_id: builtins.int = ...,
-        producer_id: builtins.int = ...,
-        producer_epoch: builtins.int = ...,
-        follows_partitions: builtins.bool = ...,
-        known_partitions: builtins.int = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        ack: Global___Ack.ValueType = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
+        handled_timeout_ms: _builtins.int = ...,
+        watch_settings: _builtins.bool = ...,
+        heartbeat_ms: _builtins.int = ...,
+        topic_id: _builtins.int = ...,
+        producer_id: _builtins.int = ...,
+        producer_epoch: _builtins.int = ...,
+        follows_partitions: _builtins.bool = ...,
+        known_partitions: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ack", b"ack", "follows_partitions", b"follows_partitions", "groups", b"groups", "handled_timeout_ms", b"handled_timeout_ms", "heartbeat_ms", b"heartbeat_ms", "known_partitions", b"known_partitions", "namespace", b"namespace", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "topic", b"topic", "topic_id", b"topic_id", "watch_settings", b"watch_settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "follows_partitions", b"follows_partitions", "groups", b"groups", "handled_timeout_ms", b"handled_timeout_ms", "heartbeat_ms", b"heartbeat_ms", "known_partitions", b"known_partitions", "namespace", b"namespace", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "topic", b"topic", "topic_id", b"topic_id", "watch_settings", b"watch_settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishOpen = PublishOpen
+Global___PublishOpen: _TypeAlias = PublishOpen  # noqa: Y015
 
-@typing.final
-class PublishBatch(google.protobuf.message.Message):
+@_typing.final
+class PublishBatch(_message.Message):
     """A batch that the client packed for one partition. The format is described in docs/reference/client-protocol.md."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    PACKED_FIELD_NUMBER: builtins.int
-    request_id: builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    PACKED_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
     """Chosen by the client and echoed in the response."""
-    partition: builtins.int
-    packed: builtins.bytes
+    partition: _builtins.int
+    packed: _builtins.bytes
     """The batch header and body. These bytes are passed to the disks and to subscribers without re-encoding."""
     def __init__(
         self,
         *,
-        request_id: builtins.int = ...,
-        partition: builtins.int = ...,
-        packed: builtins.bytes = ...,
+        request_id: _builtins.int = ...,
+        partition: _builtins.int = ...,
+        packed: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["packed", b"packed", "partition", b"partition", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["packed", b"packed", "partition", b"partition", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishBatch = PublishBatch
+Global___PublishBatch: _TypeAlias = PublishBatch  # noqa: Y015
 
-@typing.final
-class PublishEvents(google.protobuf.message.Message):
+@_typing.final
+class PublishEvents(_message.Message):
     """Events for the node to pack. Each event gets its own response, with request IDs counting up from `first_request_id`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FIRST_REQUEST_ID_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    first_request_id: builtins.int
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]: ...
+    FIRST_REQUEST_ID_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    first_request_id: _builtins.int
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]: ...
     def __init__(
         self,
         *,
-        first_request_id: builtins.int = ...,
-        events: collections.abc.Iterable[global___Event] | None = ...,
+        first_request_id: _builtins.int = ...,
+        events: _abc.Iterable[Global___Event] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "first_request_id", b"first_request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "first_request_id", b"first_request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishEvents = PublishEvents
+Global___PublishEvents: _TypeAlias = PublishEvents  # noqa: Y015
 
-@typing.final
-class PublishBatches(google.protobuf.message.Message):
+@_typing.final
+class PublishBatches(_message.Message):
     """Batches of an idempotent producer, for any partitions. At most 1,024 per frame."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BATCHES_FIELD_NUMBER: builtins.int
-    @property
-    def batches(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventBatch]: ...
+    BATCHES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def batches(self) -> _containers.RepeatedCompositeFieldContainer[Global___EventBatch]: ...
     def __init__(
         self,
         *,
-        batches: collections.abc.Iterable[global___EventBatch] | None = ...,
+        batches: _abc.Iterable[Global___EventBatch] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["batches", b"batches"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishBatches = PublishBatches
+Global___PublishBatches: _TypeAlias = PublishBatches  # noqa: Y015
 
-@typing.final
-class EventBatch(google.protobuf.message.Message):
+@_typing.final
+class EventBatch(_message.Message):
     """Events of one partition for the node to pack. The batch gets one response, and is stored once however often it is
     sent. Invalid events are listed in `PublishAnswer.rejected`; the others are stored, and the batch uses all of its
     sequence numbers.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    FIRST_SEQUENCE_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    CONDITION_FIELD_NUMBER: builtins.int
-    request_id: builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    FIRST_SEQUENCE_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    CONDITION_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
     """Chosen by the client and echoed in the response."""
-    partition: builtins.int
+    partition: _builtins.int
     """Must be the partition that the topic's partitioner selects for each event with a key, with the current partition
     count or an earlier one.
     """
-    first_sequence: builtins.int
+    first_sequence: _builtins.int
     """Sequence number of the first event. Each partition of a producer session counts events from 0."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """1 to 4,096 events with the same `deliver_at_ms`. Several events may have 1 MiB in total. On a topic that
         deduplicates, an event with an `id` must be alone.
         """
 
-    @property
-    def condition(self) -> global___Condition:
+    @_builtins.property
+    def condition(self) -> Global___Condition:
         """Makes the publish conditional. The batch must have exactly one event, and `ack` must not be ACCEPTED."""
 
     def __init__(
         self,
         *,
-        request_id: builtins.int = ...,
-        partition: builtins.int = ...,
-        first_sequence: builtins.int = ...,
-        events: collections.abc.Iterable[global___Event] | None = ...,
-        condition: global___Condition | None = ...,
+        request_id: _builtins.int = ...,
+        partition: _builtins.int = ...,
+        first_sequence: _builtins.int = ...,
+        events: _abc.Iterable[Global___Event] | None = ...,
+        condition: Global___Condition | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["condition", b"condition"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["condition", b"condition", "events", b"events", "first_sequence", b"first_sequence", "partition", b"partition", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "events", b"events", "first_sequence", b"first_sequence", "partition", b"partition", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EventBatch = EventBatch
+Global___EventBatch: _TypeAlias = EventBatch  # noqa: Y015
 
-@typing.final
-class PublishStreamResponse(google.protobuf.message.Message):
+@_typing.final
+class PublishStreamResponse(_message.Message):
     """A response without fields is a heartbeat."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ANSWERS_FIELD_NUMBER: builtins.int
-    OPENED_FIELD_NUMBER: builtins.int
-    @property
-    def answers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PublishAnswer]: ...
-    @property
-    def opened(self) -> global___PublishOpened:
+    ANSWERS_FIELD_NUMBER: _builtins.int
+    OPENED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def answers(self) -> _containers.RepeatedCompositeFieldContainer[Global___PublishAnswer]: ...
+    @_builtins.property
+    def opened(self) -> Global___PublishOpened:
         """With `watch_settings`, the topic's current settings."""
 
     def __init__(
         self,
         *,
-        answers: collections.abc.Iterable[global___PublishAnswer] | None = ...,
-        opened: global___PublishOpened | None = ...,
+        answers: _abc.Iterable[Global___PublishAnswer] | None = ...,
+        opened: Global___PublishOpened | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["opened", b"opened"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["answers", b"answers", "opened", b"opened"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["opened", b"opened"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "opened", b"opened"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishStreamResponse = PublishStreamResponse
+Global___PublishStreamResponse: _TypeAlias = PublishStreamResponse  # noqa: Y015
 
-@typing.final
-class PublishOpened(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PublishOpened(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    @property
-    def topic(self) -> global___Topic: ...
+    TOPIC_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topic(self) -> Global___Topic: ...
     def __init__(
         self,
         *,
-        topic: global___Topic | None = ...,
+        topic: Global___Topic | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["topic", b"topic"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PublishOpened = PublishOpened
+Global___PublishOpened: _TypeAlias = PublishOpened  # noqa: Y015
 
-@typing.final
-class PublishAnswer(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PublishAnswer(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    RECEIPT_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    REJECTED_FIELD_NUMBER: builtins.int
-    request_id: builtins.int
-    @property
-    def receipt(self) -> global___Receipt: ...
-    @property
-    def error(self) -> weft.v1.errors_pb2.Error: ...
-    @property
-    def rejected(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RejectedEvent]:
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    RECEIPT_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    REJECTED_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
+    @_builtins.property
+    def receipt(self) -> Global___Receipt: ...
+    @_builtins.property
+    def error(self) -> _errors_pb2.Error: ...
+    @_builtins.property
+    def rejected(self) -> _containers.RepeatedCompositeFieldContainer[Global___RejectedEvent]:
         """With the receipt of an `EventBatch`, the events that were not stored, sorted by index. The receipt covers only the
         other events, in order: its offsets, tickets and `handled` indexes skip none. Its count is 0 if all were rejected.
         """
@@ -2684,68 +3023,79 @@ class PublishAnswer(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        request_id: builtins.int = ...,
-        receipt: global___Receipt | None = ...,
-        error: weft.v1.errors_pb2.Error | None = ...,
-        rejected: collections.abc.Iterable[global___RejectedEvent] | None = ...,
+        request_id: _builtins.int = ...,
+        receipt: Global___Receipt | None = ...,
+        error: _errors_pb2.Error | None = ...,
+        rejected: _abc.Iterable[Global___RejectedEvent] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["error", b"error", "receipt", b"receipt", "result", b"result"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["error", b"error", "receipt", b"receipt", "rejected", b"rejected", "request_id", b"request_id", "result", b"result"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["result", b"result"]) -> typing.Literal["receipt", "error"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "receipt", b"receipt", "result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "receipt", b"receipt", "rejected", b"rejected", "request_id", b"request_id", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_result: _TypeAlias = _typing.Literal["receipt", "error"]  # noqa: Y015
+    _WhichOneofArgType_result: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_result) -> _WhichOneofReturnType_result | None: ...
 
-global___PublishAnswer = PublishAnswer
+Global___PublishAnswer: _TypeAlias = PublishAnswer  # noqa: Y015
 
-@typing.final
-class RejectedEvent(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RejectedEvent(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INDEX_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    index: builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
     """Zero-based index of the event in its batch."""
-    @property
-    def error(self) -> weft.v1.errors_pb2.Error: ...
+    @_builtins.property
+    def error(self) -> _errors_pb2.Error: ...
     def __init__(
         self,
         *,
-        index: builtins.int = ...,
-        error: weft.v1.errors_pb2.Error | None = ...,
+        index: _builtins.int = ...,
+        error: _errors_pb2.Error | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["error", b"error"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["error", b"error", "index", b"index"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "index", b"index"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RejectedEvent = RejectedEvent
+Global___RejectedEvent: _TypeAlias = RejectedEvent  # noqa: Y015
 
-@typing.final
-class OpenProducerRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class OpenProducerRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """A name keeps the producer's identity across restarts: the same name gets the same ID and the next epoch. If empty,
     the producer gets a new ID.
     """
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OpenProducerRequest = OpenProducerRequest
+Global___OpenProducerRequest: _TypeAlias = OpenProducerRequest  # noqa: Y015
 
-@typing.final
-class OpenProducerResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class OpenProducerResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PRODUCER_ID_FIELD_NUMBER: builtins.int
-    PRODUCER_EPOCH_FIELD_NUMBER: builtins.int
-    COMPRESSIONS_FIELD_NUMBER: builtins.int
-    producer_id: builtins.int
+    PRODUCER_ID_FIELD_NUMBER: _builtins.int
+    PRODUCER_EPOCH_FIELD_NUMBER: _builtins.int
+    COMPRESSIONS_FIELD_NUMBER: _builtins.int
+    producer_id: _builtins.int
     """Never 0."""
-    producer_epoch: builtins.int
-    @property
-    def compressions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Compression.ValueType]:
+    producer_epoch: _builtins.int
+    @_builtins.property
+    def compressions(self) -> _containers.RepeatedScalarFieldContainer[Global___Compression.ValueType]:
         """The compression formats that the producer may use. Empty while the cluster may contain nodes that cannot read
         compressed batches.
         """
@@ -2753,155 +3103,167 @@ class OpenProducerResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        producer_id: builtins.int = ...,
-        producer_epoch: builtins.int = ...,
-        compressions: collections.abc.Iterable[global___Compression.ValueType] | None = ...,
+        producer_id: _builtins.int = ...,
+        producer_epoch: _builtins.int = ...,
+        compressions: _abc.Iterable[Global___Compression.ValueType] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["compressions", b"compressions", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compressions", b"compressions", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OpenProducerResponse = OpenProducerResponse
+Global___OpenProducerResponse: _TypeAlias = OpenProducerResponse  # noqa: Y015
 
-@typing.final
-class SubscribeRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SubscribeRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OPEN_FIELD_NUMBER: builtins.int
-    CREDIT_FIELD_NUMBER: builtins.int
-    ACK_FIELD_NUMBER: builtins.int
-    NACK_FIELD_NUMBER: builtins.int
-    EXTEND_FIELD_NUMBER: builtins.int
-    ACK_PUBLISH_FIELD_NUMBER: builtins.int
-    WINDOW_FIELD_NUMBER: builtins.int
-    credit: builtins.int
+    OPEN_FIELD_NUMBER: _builtins.int
+    CREDIT_FIELD_NUMBER: _builtins.int
+    ACK_FIELD_NUMBER: _builtins.int
+    NACK_FIELD_NUMBER: _builtins.int
+    EXTEND_FIELD_NUMBER: _builtins.int
+    ACK_PUBLISH_FIELD_NUMBER: _builtins.int
+    WINDOW_FIELD_NUMBER: _builtins.int
+    credit: _builtins.int
     """Grants more credit (the prefetch limit): events for a consumer, bytes for an observer."""
-    window: builtins.int
+    window: _builtins.int
     """Resizes the prefetch window: 0 to 10,000 deliveries. Send it only if `SubscribeOpened.accepts_window` is set."""
-    @property
-    def open(self) -> global___SubscribeOpen: ...
-    @property
-    def ack(self) -> global___AckFrame: ...
-    @property
-    def nack(self) -> global___NackFrame: ...
-    @property
-    def extend(self) -> global___ExtendFrame: ...
-    @property
-    def ack_publish(self) -> global___AckPublishFrame: ...
+    @_builtins.property
+    def open(self) -> Global___SubscribeOpen: ...
+    @_builtins.property
+    def ack(self) -> Global___AckFrame: ...
+    @_builtins.property
+    def nack(self) -> Global___NackFrame: ...
+    @_builtins.property
+    def extend(self) -> Global___ExtendFrame: ...
+    @_builtins.property
+    def ack_publish(self) -> Global___AckPublishFrame: ...
     def __init__(
         self,
         *,
-        open: global___SubscribeOpen | None = ...,
-        credit: builtins.int = ...,
-        ack: global___AckFrame | None = ...,
-        nack: global___NackFrame | None = ...,
-        extend: global___ExtendFrame | None = ...,
-        ack_publish: global___AckPublishFrame | None = ...,
-        window: builtins.int = ...,
+        open: Global___SubscribeOpen | None = ...,
+        credit: _builtins.int = ...,
+        ack: Global___AckFrame | None = ...,
+        nack: Global___NackFrame | None = ...,
+        extend: Global___ExtendFrame | None = ...,
+        ack_publish: Global___AckPublishFrame | None = ...,
+        window: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open", "window", b"window"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open", "window", b"window"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["frame", b"frame"]) -> typing.Literal["open", "credit", "ack", "nack", "extend", "ack_publish", "window"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open", "window", b"window"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open", "window", b"window"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_frame: _TypeAlias = _typing.Literal["open", "credit", "ack", "nack", "extend", "ack_publish", "window"]  # noqa: Y015
+    _WhichOneofArgType_frame: _TypeAlias = _typing.Literal["frame", b"frame"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_frame) -> _WhichOneofReturnType_frame | None: ...
 
-global___SubscribeRequest = SubscribeRequest
+Global___SubscribeRequest: _TypeAlias = SubscribeRequest  # noqa: Y015
 
-@typing.final
-class SubscribeOpen(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SubscribeOpen(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class OffsetsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class OffsetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.int
-        value: builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
         def __init__(
             self,
             *,
-            key: builtins.int = ...,
-            value: builtins.int = ...,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    START_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    CREDIT_FIELD_NUMBER: builtins.int
-    ACK_DEADLINE_MS_FIELD_NUMBER: builtins.int
-    UNTIL_END_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    OFFSETS_FIELD_NUMBER: builtins.int
-    COMPRESSIONS_FIELD_NUMBER: builtins.int
-    PREFETCH_FIELD_NUMBER: builtins.int
-    PREFETCH_BYTES_FIELD_NUMBER: builtins.int
-    WINDOW_FIELD_NUMBER: builtins.int
-    WATCH_FIELD_NUMBER: builtins.int
-    PLAIN_FIELD_NUMBER: builtins.int
-    WATCH_SETTINGS_FIELD_NUMBER: builtins.int
-    HEARTBEAT_MS_FIELD_NUMBER: builtins.int
-    TOPIC_ID_FIELD_NUMBER: builtins.int
-    ALL_PARTITIONS_FIELD_NUMBER: builtins.int
-    CLAIMS_FIELD_NUMBER: builtins.int
-    CONSUMER_NAME_FIELD_NUMBER: builtins.int
-    IGNORES_REDIRECT_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    CREDIT_FIELD_NUMBER: _builtins.int
+    ACK_DEADLINE_MS_FIELD_NUMBER: _builtins.int
+    UNTIL_END_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    COMPRESSIONS_FIELD_NUMBER: _builtins.int
+    PREFETCH_FIELD_NUMBER: _builtins.int
+    PREFETCH_BYTES_FIELD_NUMBER: _builtins.int
+    WINDOW_FIELD_NUMBER: _builtins.int
+    WATCH_FIELD_NUMBER: _builtins.int
+    PLAIN_FIELD_NUMBER: _builtins.int
+    WATCH_SETTINGS_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    ALL_PARTITIONS_FIELD_NUMBER: _builtins.int
+    CLAIMS_FIELD_NUMBER: _builtins.int
+    CONSUMER_NAME_FIELD_NUMBER: _builtins.int
+    IGNORES_REDIRECT_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
     """The consumer group to join, which is created if it does not exist. If empty, subscribes as an observer."""
-    start: global___StartAt.ValueType
+    start: Global___StartAt.ValueType
     """The start position of an observer or of a new group."""
-    partition: builtins.int
+    partition: _builtins.int
     """Observers only: the single partition to read, and the one that `offset` refers to with START_AT_OFFSET."""
-    offset: builtins.int
+    offset: _builtins.int
     """With START_AT_OFFSET, the offset. With START_AT_LAST, the number of events per partition."""
-    credit: builtins.int
+    credit: _builtins.int
     """Initial credit: how many events (consumers) or bytes (observers) may be in flight. 0 selects the default, 256
     events or 1 MiB.
     """
-    ack_deadline_ms: builtins.int
+    ack_deadline_ms: _builtins.int
     """Groups only: how long a delivery may stay unacked before it is redelivered, in milliseconds. 0 selects the default,
     30,000. Applies only if this subscription creates the group.
     """
-    until_end: builtins.bool
+    until_end: _builtins.bool
     """Observers only: ends the stream at the end offsets that the partitions had when it opened."""
-    time_ms: builtins.int
+    time_ms: _builtins.int
     """With START_AT_TIME, the start time as Unix time in milliseconds. It is compared with the owners' log time."""
-    filter: builtins.str
+    filter: _builtins.str
     """See `GroupSettings.filter`. For a group, applies only if this subscription creates the group."""
-    name: builtins.str
+    name: _builtins.str
     """Observers only: a name under which the observer is listed, even after it disconnects."""
-    prefetch: builtins.int
+    prefetch: _builtins.int
     """Groups only: the prefetch window, which replaces `credit`. At most this many deliveries are unsettled at a time: 1
     to 10,000. The node refills the window when a delivery is acked, nacked, misses its deadline or becomes stale.
     """
-    prefetch_bytes: builtins.int
+    prefetch_bytes: _builtins.int
     """With `prefetch`, the node also stops when the unsettled deliveries have this many bytes; the last one can exceed
     it. 0 selects the default, 32 MiB.
     """
-    window: builtins.int
+    window: _builtins.int
     """Groups only: the initial size of a prefetch window that the client resizes with `window` frames: 0 to 10,000. It
     replaces `prefetch` or `credit` if the node sets `SubscribeOpened.accepts_window`.
     """
-    plain: builtins.bool
+    plain: _builtins.bool
     """Observers only: sends `events` frames instead of `packed` frames. They need no credit: the node sends as fast as
     the client reads.
     """
-    watch_settings: builtins.bool
+    watch_settings: _builtins.bool
     """If true, `settings` is sent whenever the settings of the topic or group change."""
-    heartbeat_ms: builtins.int
+    heartbeat_ms: _builtins.int
     """Interval between heartbeats, in milliseconds: 100 to 60,000. The node sends one whenever it has sent nothing for
     this long. 0, the default, disables them.
     """
-    topic_id: builtins.int
+    topic_id: _builtins.int
     """If not 0, the open fails with UNKNOWN_TOPIC unless the topic has this ID. Set it when reconnecting, to notice that
     the topic was deleted and created again.
     """
-    all_partitions: builtins.bool
+    all_partitions: _builtins.bool
     """Observers with `offsets` only: whether to read the whole topic. Partitions that `offsets` does not list, including
     those that are added later, are then read from their first event. Set it to true when resuming an observer of the
     whole topic. If absent, it is true if `offsets` lists all partitions with which the topic was created.
@@ -2909,30 +3271,30 @@ class SubscribeOpen(google.protobuf.message.Message):
     Consumers, and observers without `partition`, `offsets` and `until_end`, always receive added partitions on the same
     stream.
     """
-    consumer_name: builtins.str
+    consumer_name: _builtins.str
     """Groups only: a name under which the consumer is listed, such as its host name: up to 128 characters from
     `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique.
     """
-    ignores_redirect: builtins.bool
+    ignores_redirect: _builtins.bool
     """Keeps an observer's stream open while the cluster has a redirect. Otherwise it ends after a second, unless `until_end` is set."""
-    @property
-    def offsets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+    @_builtins.property
+    def offsets(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """Observers with START_AT_OFFSET only: the start offset of each partition, instead of `partition` and `offset`. Only
         these partitions are read, unless `all_partitions` applies.
         """
 
-    @property
-    def compressions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Compression.ValueType]:
+    @_builtins.property
+    def compressions(self) -> _containers.RepeatedScalarFieldContainer[Global___Compression.ValueType]:
         """Observers only: the compression formats that the client can read. The node decompresses batches in other formats."""
 
-    @property
-    def watch(self) -> global___Watch:
+    @_builtins.property
+    def watch(self) -> Global___Watch:
         """Observers of a compacted topic only: ends the stream with OFFSET_TRIMMED if compaction has removed a tombstone
         that the observer needs. Send an empty message at first, and `SubscribeOpened.watch` when reconnecting.
         """
 
-    @property
-    def claims(self) -> global___Claims:
+    @_builtins.property
+    def claims(self) -> Global___Claims:
         """Groups only: the consumer keeps its deliveries when a shard gets a new leader as planned, and when it moves to
         another stream.
         """
@@ -2940,65 +3302,73 @@ class SubscribeOpen(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        start: global___StartAt.ValueType = ...,
-        partition: builtins.int | None = ...,
-        offset: builtins.int = ...,
-        credit: builtins.int = ...,
-        ack_deadline_ms: builtins.int = ...,
-        until_end: builtins.bool = ...,
-        time_ms: builtins.int = ...,
-        filter: builtins.str = ...,
-        name: builtins.str = ...,
-        offsets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
-        compressions: collections.abc.Iterable[global___Compression.ValueType] | None = ...,
-        prefetch: builtins.int = ...,
-        prefetch_bytes: builtins.int = ...,
-        window: builtins.int | None = ...,
-        watch: global___Watch | None = ...,
-        plain: builtins.bool = ...,
-        watch_settings: builtins.bool = ...,
-        heartbeat_ms: builtins.int = ...,
-        topic_id: builtins.int = ...,
-        all_partitions: builtins.bool | None = ...,
-        claims: global___Claims | None = ...,
-        consumer_name: builtins.str = ...,
-        ignores_redirect: builtins.bool = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        start: Global___StartAt.ValueType = ...,
+        partition: _builtins.int | None = ...,
+        offset: _builtins.int = ...,
+        credit: _builtins.int = ...,
+        ack_deadline_ms: _builtins.int = ...,
+        until_end: _builtins.bool = ...,
+        time_ms: _builtins.int = ...,
+        filter: _builtins.str = ...,
+        name: _builtins.str = ...,
+        offsets: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        compressions: _abc.Iterable[Global___Compression.ValueType] | None = ...,
+        prefetch: _builtins.int = ...,
+        prefetch_bytes: _builtins.int = ...,
+        window: _builtins.int | None = ...,
+        watch: Global___Watch | None = ...,
+        plain: _builtins.bool = ...,
+        watch_settings: _builtins.bool = ...,
+        heartbeat_ms: _builtins.int = ...,
+        topic_id: _builtins.int = ...,
+        all_partitions: _builtins.bool | None = ...,
+        claims: Global___Claims | None = ...,
+        consumer_name: _builtins.str = ...,
+        ignores_redirect: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "all_partitions", b"all_partitions", "claims", b"claims", "partition", b"partition", "watch", b"watch", "window", b"window"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "claims", b"claims", "compressions", b"compressions", "consumer_name", b"consumer_name", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "ignores_redirect", b"ignores_redirect", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings", "window", b"window"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_all_partitions", b"_all_partitions"]) -> typing.Literal["all_partitions"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_partition", b"_partition"]) -> typing.Literal["partition"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_window", b"_window"]) -> typing.Literal["window"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "all_partitions", b"all_partitions", "claims", b"claims", "partition", b"partition", "watch", b"watch", "window", b"window"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "claims", b"claims", "compressions", b"compressions", "consumer_name", b"consumer_name", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "ignores_redirect", b"ignores_redirect", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings", "window", b"window"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__all_partitions: _TypeAlias = _typing.Literal["all_partitions"]  # noqa: Y015
+    _WhichOneofArgType__all_partitions: _TypeAlias = _typing.Literal["_all_partitions", b"_all_partitions"]  # noqa: Y015
+    _WhichOneofReturnType__partition: _TypeAlias = _typing.Literal["partition"]  # noqa: Y015
+    _WhichOneofArgType__partition: _TypeAlias = _typing.Literal["_partition", b"_partition"]  # noqa: Y015
+    _WhichOneofReturnType__window: _TypeAlias = _typing.Literal["window"]  # noqa: Y015
+    _WhichOneofArgType__window: _TypeAlias = _typing.Literal["_window", b"_window"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__all_partitions) -> _WhichOneofReturnType__all_partitions | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__partition) -> _WhichOneofReturnType__partition | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__window) -> _WhichOneofReturnType__window | None: ...
 
-global___SubscribeOpen = SubscribeOpen
+Global___SubscribeOpen: _TypeAlias = SubscribeOpen  # noqa: Y015
 
-@typing.final
-class Claims(google.protobuf.message.Message):
+@_typing.final
+class Claims(_message.Message):
     """Identifies a consumer across its streams, and lists the deliveries that it still has.
 
     A consumer that sends this must obey `EpochFrame.kept`. Before it half-closes its stream, it must ack or nack every
     delivery that it has started to process, because the others are then released without counting an attempt.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CONSUMER_ID_FIELD_NUMBER: builtins.int
-    STREAM_FIELD_NUMBER: builtins.int
-    RANGES_FIELD_NUMBER: builtins.int
-    consumer_id: builtins.int
+    CONSUMER_ID_FIELD_NUMBER: _builtins.int
+    STREAM_FIELD_NUMBER: _builtins.int
+    RANGES_FIELD_NUMBER: _builtins.int
+    consumer_id: _builtins.int
     """A random ID that the consumer uses on all of its streams. If 0, its deliveries survive only changes of leader, and a
     half-close counts an attempt for them.
     """
-    stream: builtins.int
+    stream: _builtins.int
     """Greater on each new stream of the consumer."""
-    @property
-    def ranges(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]:
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]:
         """The deliveries of earlier streams that are being processed, or whose acks are not confirmed: at most 100,000 events.
         The consumer's other deliveries are released without counting an attempt.
         """
@@ -3006,124 +3376,144 @@ class Claims(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        consumer_id: builtins.int = ...,
-        stream: builtins.int = ...,
-        ranges: collections.abc.Iterable[global___OffsetRange] | None = ...,
+        consumer_id: _builtins.int = ...,
+        stream: _builtins.int = ...,
+        ranges: _abc.Iterable[Global___OffsetRange] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["consumer_id", b"consumer_id", "ranges", b"ranges", "stream", b"stream"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_id", b"consumer_id", "ranges", b"ranges", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Claims = Claims
+Global___Claims: _TypeAlias = Claims  # noqa: Y015
 
-@typing.final
-class Watch(google.protobuf.message.Message):
+@_typing.final
+class Watch(_message.Message):
     """The state of an observer that must not miss the deletion of a key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class DeletionsFromEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class DeletionsFromEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.int
-        value: builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
         def __init__(
             self,
             *,
-            key: builtins.int = ...,
-            value: builtins.int = ...,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    DELETIONS_FROM_FIELD_NUMBER: builtins.int
-    @property
-    def deletions_from(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+    DELETIONS_FROM_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def deletions_from(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """For each partition, the first offset at which a tombstone may delete a value that the observer has received."""
 
     def __init__(
         self,
         *,
-        deletions_from: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
+        deletions_from: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deletions_from", b"deletions_from"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deletions_from", b"deletions_from"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Watch = Watch
+Global___Watch: _TypeAlias = Watch  # noqa: Y015
 
-@typing.final
-class OffsetRange(google.protobuf.message.Message):
+@_typing.final
+class OffsetRange(_message.Message):
     """The offsets from `first` to `last`, inclusive, of one partition, delivered in `epoch`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    FIRST_FIELD_NUMBER: builtins.int
-    LAST_FIELD_NUMBER: builtins.int
-    DISPATCH_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    epoch: builtins.int
-    first: builtins.int
-    last: builtins.int
-    dispatch: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    FIRST_FIELD_NUMBER: _builtins.int
+    LAST_FIELD_NUMBER: _builtins.int
+    DISPATCH_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    epoch: _builtins.int
+    first: _builtins.int
+    last: _builtins.int
+    dispatch: _builtins.int
     """The `dispatch` of the deliveries, so that a delivery from before a seek cannot settle an event after it. 0 matches
     any.
     """
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        epoch: builtins.int = ...,
-        first: builtins.int = ...,
-        last: builtins.int = ...,
-        dispatch: builtins.int = ...,
+        partition: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        first: _builtins.int = ...,
+        last: _builtins.int = ...,
+        dispatch: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["dispatch", b"dispatch", "epoch", b"epoch", "first", b"first", "last", b"last", "partition", b"partition"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dispatch", b"dispatch", "epoch", b"epoch", "first", b"first", "last", b"last", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OffsetRange = OffsetRange
+Global___OffsetRange: _TypeAlias = OffsetRange  # noqa: Y015
 
-@typing.final
-class AckFrame(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class AckFrame(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    RANGES_FIELD_NUMBER: builtins.int
-    CONTINUED_FIELD_NUMBER: builtins.int
-    RESULT_FIELD_NUMBER: builtins.int
-    request_id: builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    RANGES_FIELD_NUMBER: _builtins.int
+    CONTINUED_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
     """Echoed in AckAnswer. If 0, no response is sent."""
-    continued: builtins.bool
+    continued: _builtins.bool
     """If true, the next frame is an ack with the same request_id, and both share one AckAnswer."""
-    result: builtins.bytes
+    result: _builtins.bytes
     """A result for publishers that wait with HANDLED: at most 4 KiB. It applies to all events in the frame."""
-    @property
-    def ranges(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]: ...
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]: ...
     def __init__(
         self,
         *,
-        request_id: builtins.int = ...,
-        ranges: collections.abc.Iterable[global___OffsetRange] | None = ...,
-        continued: builtins.bool = ...,
-        result: builtins.bytes = ...,
+        request_id: _builtins.int = ...,
+        ranges: _abc.Iterable[Global___OffsetRange] | None = ...,
+        continued: _builtins.bool = ...,
+        result: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["continued", b"continued", "ranges", b"ranges", "request_id", b"request_id", "result", b"result"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["continued", b"continued", "ranges", b"ranges", "request_id", b"request_id", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AckFrame = AckFrame
+Global___AckFrame: _TypeAlias = AckFrame  # noqa: Y015
 
-@typing.final
-class AckPublishFrame(google.protobuf.message.Message):
+@_typing.final
+class AckPublishFrame(_message.Message):
     """Acks that publish events. The outputs of an ack are published exactly once if the ack takes effect, and never
     otherwise.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    ACKS_FIELD_NUMBER: builtins.int
-    request_id: builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ACKS_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
     """Echoed in AckAnswer. Must not be 0, and must differ from that of every unanswered ack frame."""
-    @property
-    def acks(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___AckPublish]:
+    @_builtins.property
+    def acks(self) -> _containers.RepeatedCompositeFieldContainer[Global___AckPublish]:
         """Each ack takes effect or is rejected on its own. Together they have at most 4,096 ranges, 4,096 outputs and 4 MiB
         of encoded outputs and results.
         """
@@ -3131,15 +3521,19 @@ class AckPublishFrame(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        request_id: builtins.int = ...,
-        acks: collections.abc.Iterable[global___AckPublish] | None = ...,
+        request_id: _builtins.int = ...,
+        acks: _abc.Iterable[Global___AckPublish] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["acks", b"acks", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acks", b"acks", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AckPublishFrame = AckPublishFrame
+Global___AckPublishFrame: _TypeAlias = AckPublishFrame  # noqa: Y015
 
-@typing.final
-class AckPublish(google.protobuf.message.Message):
+@_typing.final
+class AckPublish(_message.Message):
     """One ack with its outputs.
 
     It takes effect only if all of its events are in flight for this consumer. Otherwise `AckAnswer.refused` lists its
@@ -3147,19 +3541,19 @@ class AckPublish(google.protobuf.message.Message):
     fails with FAILED_PRECONDITION if its events are already acked. It is always safe to send it again.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RANGES_FIELD_NUMBER: builtins.int
-    OUTPUTS_FIELD_NUMBER: builtins.int
-    RESULT_FIELD_NUMBER: builtins.int
-    result: builtins.bytes
+    RANGES_FIELD_NUMBER: _builtins.int
+    OUTPUTS_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    result: _builtins.bytes
     """See `AckFrame.result`."""
-    @property
-    def ranges(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]:
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]:
         """The events to ack, which must be in one partition."""
 
-    @property
-    def outputs(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Output]:
+    @_builtins.property
+    def outputs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Output]:
         """At most 1,000. Outputs with the same topic and key are stored in this order, after those of earlier acks of the
         partition.
         """
@@ -3167,244 +3561,274 @@ class AckPublish(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        ranges: collections.abc.Iterable[global___OffsetRange] | None = ...,
-        outputs: collections.abc.Iterable[global___Output] | None = ...,
-        result: builtins.bytes = ...,
+        ranges: _abc.Iterable[Global___OffsetRange] | None = ...,
+        outputs: _abc.Iterable[Global___Output] | None = ...,
+        result: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["outputs", b"outputs", "ranges", b"ranges", "result", b"result"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["outputs", b"outputs", "ranges", b"ranges", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AckPublish = AckPublish
+Global___AckPublish: _TypeAlias = AckPublish  # noqa: Y015
 
-@typing.final
-class Output(google.protobuf.message.Message):
+@_typing.final
+class Output(_message.Message):
     """An event that is published when an ack takes effect. It needs the same permission, quota and schema as a publish."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
     """Defaults to the namespace of the acked event's topic."""
-    @property
-    def event(self) -> global___Event: ...
+    @_builtins.property
+    def event(self) -> Global___Event: ...
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        event: global___Event | None = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        event: Global___Event | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["event", b"event"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["event", b"event", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Output = Output
+Global___Output: _TypeAlias = Output  # noqa: Y015
 
-@typing.final
-class NackFrame(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class NackFrame(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RANGES_FIELD_NUMBER: builtins.int
-    DELAY_MS_FIELD_NUMBER: builtins.int
-    PARK_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    RELEASE_FIELD_NUMBER: builtins.int
-    delay_ms: builtins.int
+    RANGES_FIELD_NUMBER: _builtins.int
+    DELAY_MS_FIELD_NUMBER: _builtins.int
+    PARK_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    delay_ms: _builtins.int
     """Delay before redelivery, in milliseconds. 0 selects the group's backoff."""
-    park: builtins.bool
+    park: _builtins.bool
     """Moves the events to the dead-letter topic instead of redelivering them."""
-    reason: builtins.str
+    reason: _builtins.str
     """The reason, which becomes `PendingEvent.last_error`, or is recorded with the event if this nack parks it or exhausts
     `max_deliveries`. Truncated to 1,024 bytes.
     """
-    release: builtins.bool
+    release: _builtins.bool
     """Returns events that the consumer has not started to process. They are redelivered immediately and no failure is
     counted. Overrides `delay_ms`, `park` and `reason`.
     """
-    @property
-    def ranges(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]: ...
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]: ...
     def __init__(
         self,
         *,
-        ranges: collections.abc.Iterable[global___OffsetRange] | None = ...,
-        delay_ms: builtins.int = ...,
-        park: builtins.bool = ...,
-        reason: builtins.str = ...,
-        release: builtins.bool = ...,
+        ranges: _abc.Iterable[Global___OffsetRange] | None = ...,
+        delay_ms: _builtins.int = ...,
+        park: _builtins.bool = ...,
+        reason: _builtins.str = ...,
+        release: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["delay_ms", b"delay_ms", "park", b"park", "ranges", b"ranges", "reason", b"reason", "release", b"release"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "park", b"park", "ranges", b"ranges", "reason", b"reason", "release", b"release"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NackFrame = NackFrame
+Global___NackFrame: _TypeAlias = NackFrame  # noqa: Y015
 
-@typing.final
-class ExtendFrame(google.protobuf.message.Message):
+@_typing.final
+class ExtendFrame(_message.Message):
     """Restarts the ack deadline of in-flight events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RANGES_FIELD_NUMBER: builtins.int
-    @property
-    def ranges(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]: ...
+    RANGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]: ...
     def __init__(
         self,
         *,
-        ranges: collections.abc.Iterable[global___OffsetRange] | None = ...,
+        ranges: _abc.Iterable[Global___OffsetRange] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ranges", b"ranges"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ranges", b"ranges"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ExtendFrame = ExtendFrame
+Global___ExtendFrame: _TypeAlias = ExtendFrame  # noqa: Y015
 
-@typing.final
-class SubscribeResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SubscribeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OPENED_FIELD_NUMBER: builtins.int
-    DELIVERIES_FIELD_NUMBER: builtins.int
-    PACKED_FIELD_NUMBER: builtins.int
-    ACK_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    END_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    SETTINGS_FIELD_NUMBER: builtins.int
-    HEARTBEAT_FIELD_NUMBER: builtins.int
-    end: builtins.bool
+    OPENED_FIELD_NUMBER: _builtins.int
+    DELIVERIES_FIELD_NUMBER: _builtins.int
+    PACKED_FIELD_NUMBER: _builtins.int
+    ACK_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_FIELD_NUMBER: _builtins.int
+    end: _builtins.bool
     """With `until_end`, all events have been sent."""
-    heartbeat: builtins.bool
-    @property
-    def opened(self) -> global___SubscribeOpened: ...
-    @property
-    def deliveries(self) -> global___DeliveryFrame: ...
-    @property
-    def packed(self) -> global___PackedFrame: ...
-    @property
-    def ack(self) -> global___AckAnswer: ...
-    @property
-    def epoch(self) -> global___EpochFrame:
+    heartbeat: _builtins.bool
+    @_builtins.property
+    def opened(self) -> Global___SubscribeOpened: ...
+    @_builtins.property
+    def deliveries(self) -> Global___DeliveryFrame: ...
+    @_builtins.property
+    def packed(self) -> Global___PackedFrame: ...
+    @_builtins.property
+    def ack(self) -> Global___AckAnswer: ...
+    @_builtins.property
+    def epoch(self) -> Global___EpochFrame:
         """The partition's earlier deliveries are void, except those in `kept`. Stop processing them."""
 
-    @property
-    def events(self) -> global___ObservedFrame: ...
-    @property
-    def settings(self) -> global___SubscribeSettings: ...
+    @_builtins.property
+    def events(self) -> Global___ObservedFrame: ...
+    @_builtins.property
+    def settings(self) -> Global___SubscribeSettings: ...
     def __init__(
         self,
         *,
-        opened: global___SubscribeOpened | None = ...,
-        deliveries: global___DeliveryFrame | None = ...,
-        packed: global___PackedFrame | None = ...,
-        ack: global___AckAnswer | None = ...,
-        epoch: global___EpochFrame | None = ...,
-        end: builtins.bool = ...,
-        events: global___ObservedFrame | None = ...,
-        settings: global___SubscribeSettings | None = ...,
-        heartbeat: builtins.bool = ...,
+        opened: Global___SubscribeOpened | None = ...,
+        deliveries: Global___DeliveryFrame | None = ...,
+        packed: Global___PackedFrame | None = ...,
+        ack: Global___AckAnswer | None = ...,
+        epoch: Global___EpochFrame | None = ...,
+        end: _builtins.bool = ...,
+        events: Global___ObservedFrame | None = ...,
+        settings: Global___SubscribeSettings | None = ...,
+        heartbeat: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ack", b"ack", "deliveries", b"deliveries", "end", b"end", "epoch", b"epoch", "events", b"events", "frame", b"frame", "heartbeat", b"heartbeat", "opened", b"opened", "packed", b"packed", "settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack", b"ack", "deliveries", b"deliveries", "end", b"end", "epoch", b"epoch", "events", b"events", "frame", b"frame", "heartbeat", b"heartbeat", "opened", b"opened", "packed", b"packed", "settings", b"settings"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["frame", b"frame"]) -> typing.Literal["opened", "deliveries", "packed", "ack", "epoch", "end", "events", "settings", "heartbeat"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "deliveries", b"deliveries", "end", b"end", "epoch", b"epoch", "events", b"events", "frame", b"frame", "heartbeat", b"heartbeat", "opened", b"opened", "packed", b"packed", "settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "deliveries", b"deliveries", "end", b"end", "epoch", b"epoch", "events", b"events", "frame", b"frame", "heartbeat", b"heartbeat", "opened", b"opened", "packed", b"packed", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_frame: _TypeAlias = _typing.Literal["opened", "deliveries", "packed", "ack", "epoch", "end", "events", "settings", "heartbeat"]  # noqa: Y015
+    _WhichOneofArgType_frame: _TypeAlias = _typing.Literal["frame", b"frame"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_frame) -> _WhichOneofReturnType_frame | None: ...
 
-global___SubscribeResponse = SubscribeResponse
+Global___SubscribeResponse: _TypeAlias = SubscribeResponse  # noqa: Y015
 
-@typing.final
-class SubscribeSettings(google.protobuf.message.Message):
+@_typing.final
+class SubscribeSettings(_message.Message):
     """The settings after a change. A new ack deadline may already apply to deliveries in flight."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    WARNINGS_FIELD_NUMBER: builtins.int
-    @property
-    def topic(self) -> global___Topic: ...
-    @property
-    def group(self) -> global___Group:
+    TOPIC_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topic(self) -> Global___Topic: ...
+    @_builtins.property
+    def group(self) -> Global___Group:
         """Absent for an observer."""
 
-    @property
-    def warnings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The warnings that apply now and were not in `SubscribeOpened.warnings`."""
 
     def __init__(
         self,
         *,
-        topic: global___Topic | None = ...,
-        group: global___Group | None = ...,
-        warnings: collections.abc.Iterable[builtins.str] | None = ...,
+        topic: Global___Topic | None = ...,
+        group: Global___Group | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group", "topic", b"topic"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "topic", b"topic", "warnings", b"warnings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "topic", b"topic"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "topic", b"topic", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SubscribeSettings = SubscribeSettings
+Global___SubscribeSettings: _TypeAlias = SubscribeSettings  # noqa: Y015
 
-@typing.final
-class ObservedFrame(google.protobuf.message.Message):
+@_typing.final
+class ObservedFrame(_message.Message):
     """Events sent to an observer with `plain`. The offsets of a partition increase, and can have gaps."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___StoredEvent]: ...
+    EVENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredEvent]: ...
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___StoredEvent] | None = ...,
+        events: _abc.Iterable[Global___StoredEvent] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObservedFrame = ObservedFrame
+Global___ObservedFrame: _TypeAlias = ObservedFrame  # noqa: Y015
 
-@typing.final
-class SubscribeOpened(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SubscribeOpened(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class OffsetsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class OffsetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.int
-        value: builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
         def __init__(
             self,
             *,
-            key: builtins.int = ...,
-            value: builtins.int = ...,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    ACK_DEADLINE_MS_FIELD_NUMBER: builtins.int
-    OFFSETS_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    WATCH_FIELD_NUMBER: builtins.int
-    ACCEPTS_OUTPUTS_FIELD_NUMBER: builtins.int
-    ACCEPTS_WINDOW_FIELD_NUMBER: builtins.int
-    WARNINGS_FIELD_NUMBER: builtins.int
-    ack_deadline_ms: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    ACK_DEADLINE_MS_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    WATCH_FIELD_NUMBER: _builtins.int
+    ACCEPTS_OUTPUTS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_WINDOW_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    ack_deadline_ms: _builtins.int
     """The group's ack deadline when the subscription opened, in milliseconds."""
-    accepts_outputs: builtins.bool
+    accepts_outputs: _builtins.bool
     """Consumers only: the node understands `ack_publish` frames."""
-    accepts_window: builtins.bool
+    accepts_window: _builtins.bool
     """Consumers only: the node has applied `SubscribeOpen.window`, and understands `window` frames."""
-    @property
-    def topic(self) -> global___Topic: ...
-    @property
-    def offsets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+    @_builtins.property
+    def topic(self) -> Global___Topic: ...
+    @_builtins.property
+    def offsets(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """Observers only: the start offset of each partition."""
 
-    @property
-    def group(self) -> global___Group:
+    @_builtins.property
+    def group(self) -> Global___Group:
         """Consumers only: the group and its settings."""
 
-    @property
-    def watch(self) -> global___Watch:
+    @_builtins.property
+    def watch(self) -> Global___Watch:
         """With `SubscribeOpen.watch`, the value to send when reconnecting."""
 
-    @property
-    def warnings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Problems that the client should log: options of `open` that differ from the group's settings and have no effect,
         and wildcards in a filter that are compared literally.
         """
@@ -3412,98 +3836,109 @@ class SubscribeOpened(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        topic: global___Topic | None = ...,
-        ack_deadline_ms: builtins.int = ...,
-        offsets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
-        group: global___Group | None = ...,
-        watch: global___Watch | None = ...,
-        accepts_outputs: builtins.bool = ...,
-        accepts_window: builtins.bool = ...,
-        warnings: collections.abc.Iterable[builtins.str] | None = ...,
+        topic: Global___Topic | None = ...,
+        ack_deadline_ms: _builtins.int = ...,
+        offsets: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        group: Global___Group | None = ...,
+        watch: Global___Watch | None = ...,
+        accepts_outputs: _builtins.bool = ...,
+        accepts_window: _builtins.bool = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group", "topic", b"topic", "watch", b"watch"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["accepts_outputs", b"accepts_outputs", "accepts_window", b"accepts_window", "ack_deadline_ms", b"ack_deadline_ms", "group", b"group", "offsets", b"offsets", "topic", b"topic", "warnings", b"warnings", "watch", b"watch"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "topic", b"topic", "watch", b"watch"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_outputs", b"accepts_outputs", "accepts_window", b"accepts_window", "ack_deadline_ms", b"ack_deadline_ms", "group", b"group", "offsets", b"offsets", "topic", b"topic", "warnings", b"warnings", "watch", b"watch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SubscribeOpened = SubscribeOpened
+Global___SubscribeOpened: _TypeAlias = SubscribeOpened  # noqa: Y015
 
-@typing.final
-class DeliveryFrame(google.protobuf.message.Message):
+@_typing.final
+class DeliveryFrame(_message.Message):
     """Events delivered to a consumer of a group."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELIVERIES_FIELD_NUMBER: builtins.int
-    @property
-    def deliveries(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Delivery]: ...
+    DELIVERIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def deliveries(self) -> _containers.RepeatedCompositeFieldContainer[Global___Delivery]: ...
     def __init__(
         self,
         *,
-        deliveries: collections.abc.Iterable[global___Delivery] | None = ...,
+        deliveries: _abc.Iterable[Global___Delivery] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deliveries", b"deliveries"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deliveries", b"deliveries"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeliveryFrame = DeliveryFrame
+Global___DeliveryFrame: _TypeAlias = DeliveryFrame  # noqa: Y015
 
-@typing.final
-class Delivery(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Delivery(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    ATTEMPT_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    DISPATCH_FIELD_NUMBER: builtins.int
-    SUSPECT_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    offset: builtins.int
-    epoch: builtins.int
-    attempt: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    ATTEMPT_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    DISPATCH_FIELD_NUMBER: _builtins.int
+    SUSPECT_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
+    epoch: _builtins.int
+    attempt: _builtins.int
     """The delivery count, starting at 1. It includes every redelivery: after a nack, a missed deadline or a consumer
     leaving, but not after a release. After a failover, counting resumes from the number of failed deliveries.
     """
-    event: builtins.bytes
+    event: _builtins.bytes
     """An encoded `Event`."""
-    dispatch: builtins.int
+    dispatch: _builtins.int
     """Increases when the owner restarts delivery to the group within an epoch. Of two deliveries of the same event, the
     one with the greater (epoch, dispatch, attempt) is the later.
     """
-    suspect: builtins.bool
+    suspect: _builtins.bool
     """The event was in flight when a consumer crashed or missed its ack deadline, and the group has `max_deliveries`. The
     consumer receives no other event until it has acked or nacked this one.
     """
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
-        epoch: builtins.int = ...,
-        attempt: builtins.int = ...,
-        event: builtins.bytes = ...,
-        dispatch: builtins.int = ...,
-        suspect: builtins.bool = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        attempt: _builtins.int = ...,
+        event: _builtins.bytes = ...,
+        dispatch: _builtins.int = ...,
+        suspect: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["attempt", b"attempt", "dispatch", b"dispatch", "epoch", b"epoch", "event", b"event", "offset", b"offset", "partition", b"partition", "suspect", b"suspect"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "dispatch", b"dispatch", "epoch", b"epoch", "event", b"event", "offset", b"offset", "partition", b"partition", "suspect", b"suspect"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Delivery = Delivery
+Global___Delivery: _TypeAlias = Delivery  # noqa: Y015
 
-@typing.final
-class PackedFrame(google.protobuf.message.Message):
+@_typing.final
+class PackedFrame(_message.Message):
     """A stored batch sent to an observer, unchanged unless the node decompressed it. The client must skip offsets below
     `from_offset`.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    FROM_OFFSET_FIELD_NUMBER: builtins.int
-    PACKED_FIELD_NUMBER: builtins.int
-    PLACES_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    from_offset: builtins.int
-    packed: builtins.bytes
-    @property
-    def places(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    PARTITION_FIELD_NUMBER: _builtins.int
+    FROM_OFFSET_FIELD_NUMBER: _builtins.int
+    PACKED_FIELD_NUMBER: _builtins.int
+    PLACES_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    from_offset: _builtins.int
+    packed: _builtins.bytes
+    @_builtins.property
+    def places(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """With a filter, the zero-based indexes of the matching events in the batch; there is at least one. The client must
         skip all other events.
         """
@@ -3511,77 +3946,88 @@ class PackedFrame(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        from_offset: builtins.int = ...,
-        packed: builtins.bytes = ...,
-        places: collections.abc.Iterable[builtins.int] | None = ...,
+        partition: _builtins.int = ...,
+        from_offset: _builtins.int = ...,
+        packed: _builtins.bytes = ...,
+        places: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["from_offset", b"from_offset", "packed", b"packed", "partition", b"partition", "places", b"places"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_offset", b"from_offset", "packed", b"packed", "partition", b"partition", "places", b"places"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PackedFrame = PackedFrame
+Global___PackedFrame: _TypeAlias = PackedFrame  # noqa: Y015
 
-@typing.final
-class AckAnswer(google.protobuf.message.Message):
+@_typing.final
+class AckAnswer(_message.Message):
     """The response to an AckFrame. All of its acks are committed, except those listed in `refused`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    REFUSED_FIELD_NUMBER: builtins.int
-    request_id: builtins.int
-    @property
-    def refused(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___AckRefusal]: ...
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REFUSED_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
+    @_builtins.property
+    def refused(self) -> _containers.RepeatedCompositeFieldContainer[Global___AckRefusal]: ...
     def __init__(
         self,
         *,
-        request_id: builtins.int = ...,
-        refused: collections.abc.Iterable[global___AckRefusal] | None = ...,
+        request_id: _builtins.int = ...,
+        refused: _abc.Iterable[Global___AckRefusal] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["refused", b"refused", "request_id", b"request_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["refused", b"refused", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AckAnswer = AckAnswer
+Global___AckAnswer: _TypeAlias = AckAnswer  # noqa: Y015
 
-@typing.final
-class AckRefusal(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class AckRefusal(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RANGE_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    @property
-    def range(self) -> global___OffsetRange:
+    RANGE_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def range(self) -> Global___OffsetRange:
         """The rejected range. If absent, the whole ack frame was rejected.
         It cannot distinguish two acks of one event, so an AckPublishFrame should have at most one ack per event.
         """
 
-    @property
-    def error(self) -> weft.v1.errors_pb2.Error: ...
+    @_builtins.property
+    def error(self) -> _errors_pb2.Error: ...
     def __init__(
         self,
         *,
-        range: global___OffsetRange | None = ...,
-        error: weft.v1.errors_pb2.Error | None = ...,
+        range: Global___OffsetRange | None = ...,
+        error: _errors_pb2.Error | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["error", b"error", "range", b"range"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["error", b"error", "range", b"range"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "range", b"range"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "range", b"range"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AckRefusal = AckRefusal
+Global___AckRefusal: _TypeAlias = AckRefusal  # noqa: Y015
 
-@typing.final
-class EpochFrame(google.protobuf.message.Message):
+@_typing.final
+class EpochFrame(_message.Message):
     """Precedes a partition's deliveries on each stream, and from each new leader."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    DISPATCH_FIELD_NUMBER: builtins.int
-    KEPT_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    epoch: builtins.int
-    dispatch: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    DISPATCH_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    epoch: _builtins.int
+    dispatch: _builtins.int
     """With `SubscribeOpen.claims`: the `dispatch` of the deliveries that follow."""
-    @property
-    def kept(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]:
+    @_builtins.property
+    def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]:
         """With `SubscribeOpen.claims`: the earlier deliveries that remain valid. They keep their own epoch and dispatch, also
         in acks, and their ack deadline has restarted.
         """
@@ -3589,11 +4035,15 @@ class EpochFrame(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        epoch: builtins.int = ...,
-        dispatch: builtins.int = ...,
-        kept: collections.abc.Iterable[global___OffsetRange] | None = ...,
+        partition: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+        dispatch: _builtins.int = ...,
+        kept: _abc.Iterable[Global___OffsetRange] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["dispatch", b"dispatch", "epoch", b"epoch", "kept", b"kept", "partition", b"partition"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dispatch", b"dispatch", "epoch", b"epoch", "kept", b"kept", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EpochFrame = EpochFrame
+Global___EpochFrame: _TypeAlias = EpochFrame  # noqa: Y015

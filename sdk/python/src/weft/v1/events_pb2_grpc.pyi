@@ -3,435 +3,311 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.events_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import events_pb2 as _events_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class TopicsStub:
     """Manages topics and consumer groups. Any node can serve these requests. A group is created by CreateGroup or by its
     first consumer.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    CreateTopic: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.CreateTopicRequest,
-        weft.v1.events_pb2.Topic,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> TopicsAsyncStub: ...
+    CreateTopic: _grpc.UnaryUnaryMultiCallable[_events_pb2.CreateTopicRequest, _events_pb2.Topic]
     """Creates a topic."""
-
-    DescribeTopic: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DescribeTopicRequest,
-        weft.v1.events_pb2.TopicDescription,
-    ]
+    DescribeTopic: _grpc.UnaryUnaryMultiCallable[_events_pb2.DescribeTopicRequest, _events_pb2.TopicDescription]
     """Returns a topic with its partitions, groups and observers. Fails with UNKNOWN_TOPIC if it does not exist."""
-
-    ListTopics: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ListTopicsRequest,
-        weft.v1.events_pb2.ListTopicsResponse,
-    ]
+    ListTopics: _grpc.UnaryUnaryMultiCallable[_events_pb2.ListTopicsRequest, _events_pb2.ListTopicsResponse]
     """Lists the topics of one namespace or of all namespaces, sorted by name."""
-
-    ConfigureTopic: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ConfigureTopicRequest,
-        weft.v1.events_pb2.Topic,
-    ]
+    ConfigureTopic: _grpc.UnaryUnaryMultiCallable[_events_pb2.ConfigureTopicRequest, _events_pb2.Topic]
     """Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards."""
-
-    TruncateTopic: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.TruncateTopicRequest,
-        weft.v1.events_pb2.TruncateTopicResponse,
-    ]
+    TruncateTopic: _grpc.UnaryUnaryMultiCallable[_events_pb2.TruncateTopicRequest, _events_pb2.TruncateTopicResponse]
     """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
     Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
     administer the topic.
     """
-
-    AcceptLoss: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.AcceptLossRequest,
-        weft.v1.events_pb2.AcceptLossResponse,
-    ]
+    AcceptLoss: _grpc.UnaryUnaryMultiCallable[_events_pb2.AcceptLossRequest, _events_pb2.AcceptLossResponse]
     """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
     FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
     """
-
-    DeleteTopic: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DeleteTopicRequest,
-        weft.v1.events_pb2.DeleteTopicResponse,
-    ]
+    DeleteTopic: _grpc.UnaryUnaryMultiCallable[_events_pb2.DeleteTopicRequest, _events_pb2.DeleteTopicResponse]
     """Deletes a topic and its events."""
-
-    ListGroups: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ListGroupsRequest,
-        weft.v1.events_pb2.ListGroupsResponse,
-    ]
+    ListGroups: _grpc.UnaryUnaryMultiCallable[_events_pb2.ListGroupsRequest, _events_pb2.ListGroupsResponse]
     """Lists the consumer groups of a topic or of a namespace, sorted by topic and name."""
-
-    CreateGroup: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.CreateGroupRequest,
-        weft.v1.events_pb2.Group,
-    ]
+    CreateGroup: _grpc.UnaryUnaryMultiCallable[_events_pb2.CreateGroupRequest, _events_pb2.Group]
     """Creates a consumer group before its first consumer joins. Fails with FAILED_PRECONDITION if the group exists."""
-
-    DescribeGroup: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DescribeGroupRequest,
-        weft.v1.events_pb2.GroupDescription,
-    ]
+    DescribeGroup: _grpc.UnaryUnaryMultiCallable[_events_pb2.DescribeGroupRequest, _events_pb2.GroupDescription]
     """Returns a consumer group with its progress and members. Fails with UNKNOWN_GROUP if it does not exist."""
-
-    DeleteGroup: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DeleteGroupRequest,
-        weft.v1.events_pb2.DeleteGroupResponse,
-    ]
+    DeleteGroup: _grpc.UnaryUnaryMultiCallable[_events_pb2.DeleteGroupRequest, _events_pb2.DeleteGroupResponse]
     """Deletes a consumer group and its progress. The streams of its consumers end with UNKNOWN_GROUP. A group created
     later with the same name starts from scratch.
     """
-
-    ConfigureGroup: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ConfigureGroupRequest,
-        weft.v1.events_pb2.Group,
-    ]
+    ConfigureGroup: _grpc.UnaryUnaryMultiCallable[_events_pb2.ConfigureGroupRequest, _events_pb2.Group]
     """Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected."""
-
-    ListPendingEvents: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ListPendingEventsRequest,
-        weft.v1.events_pb2.ListPendingEventsResponse,
-    ]
+    ListPendingEvents: _grpc.UnaryUnaryMultiCallable[_events_pb2.ListPendingEventsRequest, _events_pb2.ListPendingEventsResponse]
     """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
     subscribe to the topic.
     """
-
-    SettleEvents: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.SettleEventsRequest,
-        weft.v1.events_pb2.SettleEventsResponse,
-    ]
+    SettleEvents: _grpc.UnaryUnaryMultiCallable[_events_pb2.SettleEventsRequest, _events_pb2.SettleEventsResponse]
     """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
     is committed.
     """
-
-    SeekGroup: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.SeekGroupRequest,
-        weft.v1.events_pb2.SeekGroupResponse,
-    ]
+    SeekGroup: _grpc.UnaryUnaryMultiCallable[_events_pb2.SeekGroupRequest, _events_pb2.SeekGroupResponse]
     """Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
     and connected consumers continue from the new position. Returns when the change is committed.
     """
-
-    DescribeFlow: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DescribeFlowRequest,
-        weft.v1.events_pb2.DescribeFlowResponse,
-    ]
+    DescribeFlow: _grpc.UnaryUnaryMultiCallable[_events_pb2.DescribeFlowRequest, _events_pb2.DescribeFlowResponse]
     """Returns throughput and latency of a topic's consumer groups, with queueing-theory predictions. The measurements
     cover up to the last minute.
     """
 
-class TopicsAsyncStub:
+@_typing.type_check_only
+class TopicsAsyncStub(TopicsStub):
     """Manages topics and consumer groups. Any node can serve these requests. A group is created by CreateGroup or by its
     first consumer.
     """
 
-    CreateTopic: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.CreateTopicRequest,
-        weft.v1.events_pb2.Topic,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    CreateTopic: _aio.UnaryUnaryMultiCallable[_events_pb2.CreateTopicRequest, _events_pb2.Topic]  # type: ignore[assignment]
     """Creates a topic."""
-
-    DescribeTopic: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DescribeTopicRequest,
-        weft.v1.events_pb2.TopicDescription,
-    ]
+    DescribeTopic: _aio.UnaryUnaryMultiCallable[_events_pb2.DescribeTopicRequest, _events_pb2.TopicDescription]  # type: ignore[assignment]
     """Returns a topic with its partitions, groups and observers. Fails with UNKNOWN_TOPIC if it does not exist."""
-
-    ListTopics: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ListTopicsRequest,
-        weft.v1.events_pb2.ListTopicsResponse,
-    ]
+    ListTopics: _aio.UnaryUnaryMultiCallable[_events_pb2.ListTopicsRequest, _events_pb2.ListTopicsResponse]  # type: ignore[assignment]
     """Lists the topics of one namespace or of all namespaces, sorted by name."""
-
-    ConfigureTopic: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ConfigureTopicRequest,
-        weft.v1.events_pb2.Topic,
-    ]
+    ConfigureTopic: _aio.UnaryUnaryMultiCallable[_events_pb2.ConfigureTopicRequest, _events_pb2.Topic]  # type: ignore[assignment]
     """Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards."""
-
-    TruncateTopic: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.TruncateTopicRequest,
-        weft.v1.events_pb2.TruncateTopicResponse,
-    ]
+    TruncateTopic: _aio.UnaryUnaryMultiCallable[_events_pb2.TruncateTopicRequest, _events_pb2.TruncateTopicResponse]  # type: ignore[assignment]
     """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
     Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
     administer the topic.
     """
-
-    AcceptLoss: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.AcceptLossRequest,
-        weft.v1.events_pb2.AcceptLossResponse,
-    ]
+    AcceptLoss: _aio.UnaryUnaryMultiCallable[_events_pb2.AcceptLossRequest, _events_pb2.AcceptLossResponse]  # type: ignore[assignment]
     """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
     FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
     """
-
-    DeleteTopic: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DeleteTopicRequest,
-        weft.v1.events_pb2.DeleteTopicResponse,
-    ]
+    DeleteTopic: _aio.UnaryUnaryMultiCallable[_events_pb2.DeleteTopicRequest, _events_pb2.DeleteTopicResponse]  # type: ignore[assignment]
     """Deletes a topic and its events."""
-
-    ListGroups: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ListGroupsRequest,
-        weft.v1.events_pb2.ListGroupsResponse,
-    ]
+    ListGroups: _aio.UnaryUnaryMultiCallable[_events_pb2.ListGroupsRequest, _events_pb2.ListGroupsResponse]  # type: ignore[assignment]
     """Lists the consumer groups of a topic or of a namespace, sorted by topic and name."""
-
-    CreateGroup: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.CreateGroupRequest,
-        weft.v1.events_pb2.Group,
-    ]
+    CreateGroup: _aio.UnaryUnaryMultiCallable[_events_pb2.CreateGroupRequest, _events_pb2.Group]  # type: ignore[assignment]
     """Creates a consumer group before its first consumer joins. Fails with FAILED_PRECONDITION if the group exists."""
-
-    DescribeGroup: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DescribeGroupRequest,
-        weft.v1.events_pb2.GroupDescription,
-    ]
+    DescribeGroup: _aio.UnaryUnaryMultiCallable[_events_pb2.DescribeGroupRequest, _events_pb2.GroupDescription]  # type: ignore[assignment]
     """Returns a consumer group with its progress and members. Fails with UNKNOWN_GROUP if it does not exist."""
-
-    DeleteGroup: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DeleteGroupRequest,
-        weft.v1.events_pb2.DeleteGroupResponse,
-    ]
+    DeleteGroup: _aio.UnaryUnaryMultiCallable[_events_pb2.DeleteGroupRequest, _events_pb2.DeleteGroupResponse]  # type: ignore[assignment]
     """Deletes a consumer group and its progress. The streams of its consumers end with UNKNOWN_GROUP. A group created
     later with the same name starts from scratch.
     """
-
-    ConfigureGroup: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ConfigureGroupRequest,
-        weft.v1.events_pb2.Group,
-    ]
+    ConfigureGroup: _aio.UnaryUnaryMultiCallable[_events_pb2.ConfigureGroupRequest, _events_pb2.Group]  # type: ignore[assignment]
     """Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected."""
-
-    ListPendingEvents: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ListPendingEventsRequest,
-        weft.v1.events_pb2.ListPendingEventsResponse,
-    ]
+    ListPendingEvents: _aio.UnaryUnaryMultiCallable[_events_pb2.ListPendingEventsRequest, _events_pb2.ListPendingEventsResponse]  # type: ignore[assignment]
     """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
     subscribe to the topic.
     """
-
-    SettleEvents: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.SettleEventsRequest,
-        weft.v1.events_pb2.SettleEventsResponse,
-    ]
+    SettleEvents: _aio.UnaryUnaryMultiCallable[_events_pb2.SettleEventsRequest, _events_pb2.SettleEventsResponse]  # type: ignore[assignment]
     """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
     is committed.
     """
-
-    SeekGroup: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.SeekGroupRequest,
-        weft.v1.events_pb2.SeekGroupResponse,
-    ]
+    SeekGroup: _aio.UnaryUnaryMultiCallable[_events_pb2.SeekGroupRequest, _events_pb2.SeekGroupResponse]  # type: ignore[assignment]
     """Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
     and connected consumers continue from the new position. Returns when the change is committed.
     """
-
-    DescribeFlow: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.DescribeFlowRequest,
-        weft.v1.events_pb2.DescribeFlowResponse,
-    ]
+    DescribeFlow: _aio.UnaryUnaryMultiCallable[_events_pb2.DescribeFlowRequest, _events_pb2.DescribeFlowResponse]  # type: ignore[assignment]
     """Returns throughput and latency of a topic's consumer groups, with queueing-theory predictions. The measurements
     cover up to the last minute.
     """
 
-class TopicsServicer(metaclass=abc.ABCMeta):
+class TopicsServicer(metaclass=_abc_1.ABCMeta):
     """Manages topics and consumer groups. Any node can serve these requests. A group is created by CreateGroup or by its
     first consumer.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateTopic(
         self,
-        request: weft.v1.events_pb2.CreateTopicRequest,
+        request: _events_pb2.CreateTopicRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.Topic, collections.abc.Awaitable[weft.v1.events_pb2.Topic]]:
+    ) -> _typing.Union[_events_pb2.Topic, _abc.Awaitable[_events_pb2.Topic]]:
         """Creates a topic."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeTopic(
         self,
-        request: weft.v1.events_pb2.DescribeTopicRequest,
+        request: _events_pb2.DescribeTopicRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.TopicDescription, collections.abc.Awaitable[weft.v1.events_pb2.TopicDescription]]:
+    ) -> _typing.Union[_events_pb2.TopicDescription, _abc.Awaitable[_events_pb2.TopicDescription]]:
         """Returns a topic with its partitions, groups and observers. Fails with UNKNOWN_TOPIC if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListTopics(
         self,
-        request: weft.v1.events_pb2.ListTopicsRequest,
+        request: _events_pb2.ListTopicsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.ListTopicsResponse, collections.abc.Awaitable[weft.v1.events_pb2.ListTopicsResponse]]:
+    ) -> _typing.Union[_events_pb2.ListTopicsResponse, _abc.Awaitable[_events_pb2.ListTopicsResponse]]:
         """Lists the topics of one namespace or of all namespaces, sorted by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ConfigureTopic(
         self,
-        request: weft.v1.events_pb2.ConfigureTopicRequest,
+        request: _events_pb2.ConfigureTopicRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.Topic, collections.abc.Awaitable[weft.v1.events_pb2.Topic]]:
+    ) -> _typing.Union[_events_pb2.Topic, _abc.Awaitable[_events_pb2.Topic]]:
         """Changes a topic's settings. The owners (shard leaders) of its partitions apply them shortly afterwards."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def TruncateTopic(
         self,
-        request: weft.v1.events_pb2.TruncateTopicRequest,
+        request: _events_pb2.TruncateTopicRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.TruncateTopicResponse, collections.abc.Awaitable[weft.v1.events_pb2.TruncateTopicResponse]]:
+    ) -> _typing.Union[_events_pb2.TruncateTopicResponse, _abc.Awaitable[_events_pb2.TruncateTopicResponse]]:
         """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
         Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
         administer the topic.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AcceptLoss(
         self,
-        request: weft.v1.events_pb2.AcceptLossRequest,
+        request: _events_pb2.AcceptLossRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.AcceptLossResponse, collections.abc.Awaitable[weft.v1.events_pb2.AcceptLossResponse]]:
+    ) -> _typing.Union[_events_pb2.AcceptLossResponse, _abc.Awaitable[_events_pb2.AcceptLossResponse]]:
         """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
         FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteTopic(
         self,
-        request: weft.v1.events_pb2.DeleteTopicRequest,
+        request: _events_pb2.DeleteTopicRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.DeleteTopicResponse, collections.abc.Awaitable[weft.v1.events_pb2.DeleteTopicResponse]]:
+    ) -> _typing.Union[_events_pb2.DeleteTopicResponse, _abc.Awaitable[_events_pb2.DeleteTopicResponse]]:
         """Deletes a topic and its events."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListGroups(
         self,
-        request: weft.v1.events_pb2.ListGroupsRequest,
+        request: _events_pb2.ListGroupsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.ListGroupsResponse, collections.abc.Awaitable[weft.v1.events_pb2.ListGroupsResponse]]:
+    ) -> _typing.Union[_events_pb2.ListGroupsResponse, _abc.Awaitable[_events_pb2.ListGroupsResponse]]:
         """Lists the consumer groups of a topic or of a namespace, sorted by topic and name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateGroup(
         self,
-        request: weft.v1.events_pb2.CreateGroupRequest,
+        request: _events_pb2.CreateGroupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.Group, collections.abc.Awaitable[weft.v1.events_pb2.Group]]:
+    ) -> _typing.Union[_events_pb2.Group, _abc.Awaitable[_events_pb2.Group]]:
         """Creates a consumer group before its first consumer joins. Fails with FAILED_PRECONDITION if the group exists."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeGroup(
         self,
-        request: weft.v1.events_pb2.DescribeGroupRequest,
+        request: _events_pb2.DescribeGroupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.GroupDescription, collections.abc.Awaitable[weft.v1.events_pb2.GroupDescription]]:
+    ) -> _typing.Union[_events_pb2.GroupDescription, _abc.Awaitable[_events_pb2.GroupDescription]]:
         """Returns a consumer group with its progress and members. Fails with UNKNOWN_GROUP if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteGroup(
         self,
-        request: weft.v1.events_pb2.DeleteGroupRequest,
+        request: _events_pb2.DeleteGroupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.DeleteGroupResponse, collections.abc.Awaitable[weft.v1.events_pb2.DeleteGroupResponse]]:
+    ) -> _typing.Union[_events_pb2.DeleteGroupResponse, _abc.Awaitable[_events_pb2.DeleteGroupResponse]]:
         """Deletes a consumer group and its progress. The streams of its consumers end with UNKNOWN_GROUP. A group created
         later with the same name starts from scratch.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ConfigureGroup(
         self,
-        request: weft.v1.events_pb2.ConfigureGroupRequest,
+        request: _events_pb2.ConfigureGroupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.Group, collections.abc.Awaitable[weft.v1.events_pb2.Group]]:
+    ) -> _typing.Union[_events_pb2.Group, _abc.Awaitable[_events_pb2.Group]]:
         """Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListPendingEvents(
         self,
-        request: weft.v1.events_pb2.ListPendingEventsRequest,
+        request: _events_pb2.ListPendingEventsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.ListPendingEventsResponse, collections.abc.Awaitable[weft.v1.events_pb2.ListPendingEventsResponse]]:
+    ) -> _typing.Union[_events_pb2.ListPendingEventsResponse, _abc.Awaitable[_events_pb2.ListPendingEventsResponse]]:
         """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
         subscribe to the topic.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SettleEvents(
         self,
-        request: weft.v1.events_pb2.SettleEventsRequest,
+        request: _events_pb2.SettleEventsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.SettleEventsResponse, collections.abc.Awaitable[weft.v1.events_pb2.SettleEventsResponse]]:
+    ) -> _typing.Union[_events_pb2.SettleEventsResponse, _abc.Awaitable[_events_pb2.SettleEventsResponse]]:
         """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
         is committed.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SeekGroup(
         self,
-        request: weft.v1.events_pb2.SeekGroupRequest,
+        request: _events_pb2.SeekGroupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.SeekGroupResponse, collections.abc.Awaitable[weft.v1.events_pb2.SeekGroupResponse]]:
+    ) -> _typing.Union[_events_pb2.SeekGroupResponse, _abc.Awaitable[_events_pb2.SeekGroupResponse]]:
         """Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
         and connected consumers continue from the new position. Returns when the change is committed.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeFlow(
         self,
-        request: weft.v1.events_pb2.DescribeFlowRequest,
+        request: _events_pb2.DescribeFlowRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.DescribeFlowResponse, collections.abc.Awaitable[weft.v1.events_pb2.DescribeFlowResponse]]:
+    ) -> _typing.Union[_events_pb2.DescribeFlowResponse, _abc.Awaitable[_events_pb2.DescribeFlowResponse]]:
         """Returns throughput and latency of a topic's consumer groups, with queueing-theory predictions. The measurements
         cover up to the last minute.
         """
 
-def add_TopicsServicer_to_server(servicer: TopicsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_TopicsServicer_to_server(servicer: TopicsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class EventsStub:
     """Publishes and subscribes to events. Any node can serve these requests, and forwards them to the partition's owner
     (the shard leader).
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Publish: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.PublishRequest,
-        weft.v1.events_pb2.PublishResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> EventsAsyncStub: ...
+    Publish: _grpc.UnaryUnaryMultiCallable[_events_pb2.PublishRequest, _events_pb2.PublishResponse]
     """Publishes 1 to 1,000 events and returns a receipt or an error for each."""
-
-    PublishStream: grpc.StreamStreamMultiCallable[
-        weft.v1.events_pb2.PublishStreamRequest,
-        weft.v1.events_pb2.PublishStreamResponse,
-    ]
+    PublishStream: _grpc.StreamStreamMultiCallable[_events_pb2.PublishStreamRequest, _events_pb2.PublishStreamResponse]
     """Publishes a pipelined stream of batches. The first frame must be `open`. Responses are sent as results become
     known, and may be out of order.
     """
-
-    OpenProducer: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.OpenProducerRequest,
-        weft.v1.events_pb2.OpenProducerResponse,
-    ]
+    OpenProducer: _grpc.UnaryUnaryMultiCallable[_events_pb2.OpenProducerRequest, _events_pb2.OpenProducerResponse]
     """Opens a session for an idempotent producer. Returns a new producer ID, or the next epoch of a named producer, which
     fences its previous session.
     """
-
-    Subscribe: grpc.StreamStreamMultiCallable[
-        weft.v1.events_pb2.SubscribeRequest,
-        weft.v1.events_pb2.SubscribeResponse,
-    ]
+    Subscribe: _grpc.StreamStreamMultiCallable[_events_pb2.SubscribeRequest, _events_pb2.SubscribeResponse]
     """Subscribes as a consumer of a group, or as an observer (a subscriber without a group). The first frame must be
     `open`.
 
@@ -439,63 +315,38 @@ class EventsStub:
     immediately, the acks it already sent are confirmed, and then the response stream ends. An observer that closes its
     request stream keeps receiving events.
     """
-
-    Request: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.RequestEvent,
-        weft.v1.events_pb2.RequestReplies,
-    ]
+    Request: _grpc.UnaryUnaryMultiCallable[_events_pb2.RequestEvent, _events_pb2.RequestReplies]
     """Publishes a request event and waits for replies. Returns when enough replies have arrived or the timeout expires.
     Fails quickly with NO_RESPONDER if the event's partition has no subscriber. Fails with DEADLINE if no reply arrives
     before the timeout; the event stays in its topic.
     """
-
-    Reply: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ReplyEvent,
-        weft.v1.events_pb2.ReplyAnswer,
-    ]
+    Reply: _grpc.UnaryUnaryMultiCallable[_events_pb2.ReplyEvent, _events_pb2.ReplyAnswer]
     """Sends a reply to a request event. The request's `weft-reply-to` header is the reply address. Fails with NOT_FOUND
     if the requester is no longer waiting.
     """
-
-    GetKey: grpc.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.GetKeyRequest,
-        weft.v1.events_pb2.GetKeyResponse,
-    ]
+    GetKey: _grpc.UnaryUnaryMultiCallable[_events_pb2.GetKeyRequest, _events_pb2.GetKeyResponse]
     """Returns the latest event of a key in a compacted topic. The read is linearizable: it reflects every publish that
     was committed before the request. Fails with FAILED_PRECONDITION if the topic is not compacted.
     """
 
-class EventsAsyncStub:
+@_typing.type_check_only
+class EventsAsyncStub(EventsStub):
     """Publishes and subscribes to events. Any node can serve these requests, and forwards them to the partition's owner
     (the shard leader).
     """
 
-    Publish: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.PublishRequest,
-        weft.v1.events_pb2.PublishResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Publish: _aio.UnaryUnaryMultiCallable[_events_pb2.PublishRequest, _events_pb2.PublishResponse]  # type: ignore[assignment]
     """Publishes 1 to 1,000 events and returns a receipt or an error for each."""
-
-    PublishStream: grpc.aio.StreamStreamMultiCallable[
-        weft.v1.events_pb2.PublishStreamRequest,
-        weft.v1.events_pb2.PublishStreamResponse,
-    ]
+    PublishStream: _aio.StreamStreamMultiCallable[_events_pb2.PublishStreamRequest, _events_pb2.PublishStreamResponse]  # type: ignore[assignment]
     """Publishes a pipelined stream of batches. The first frame must be `open`. Responses are sent as results become
     known, and may be out of order.
     """
-
-    OpenProducer: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.OpenProducerRequest,
-        weft.v1.events_pb2.OpenProducerResponse,
-    ]
+    OpenProducer: _aio.UnaryUnaryMultiCallable[_events_pb2.OpenProducerRequest, _events_pb2.OpenProducerResponse]  # type: ignore[assignment]
     """Opens a session for an idempotent producer. Returns a new producer ID, or the next epoch of a named producer, which
     fences its previous session.
     """
-
-    Subscribe: grpc.aio.StreamStreamMultiCallable[
-        weft.v1.events_pb2.SubscribeRequest,
-        weft.v1.events_pb2.SubscribeResponse,
-    ]
+    Subscribe: _aio.StreamStreamMultiCallable[_events_pb2.SubscribeRequest, _events_pb2.SubscribeResponse]  # type: ignore[assignment]
     """Subscribes as a consumer of a group, or as an observer (a subscriber without a group). The first frame must be
     `open`.
 
@@ -503,71 +354,59 @@ class EventsAsyncStub:
     immediately, the acks it already sent are confirmed, and then the response stream ends. An observer that closes its
     request stream keeps receiving events.
     """
-
-    Request: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.RequestEvent,
-        weft.v1.events_pb2.RequestReplies,
-    ]
+    Request: _aio.UnaryUnaryMultiCallable[_events_pb2.RequestEvent, _events_pb2.RequestReplies]  # type: ignore[assignment]
     """Publishes a request event and waits for replies. Returns when enough replies have arrived or the timeout expires.
     Fails quickly with NO_RESPONDER if the event's partition has no subscriber. Fails with DEADLINE if no reply arrives
     before the timeout; the event stays in its topic.
     """
-
-    Reply: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.ReplyEvent,
-        weft.v1.events_pb2.ReplyAnswer,
-    ]
+    Reply: _aio.UnaryUnaryMultiCallable[_events_pb2.ReplyEvent, _events_pb2.ReplyAnswer]  # type: ignore[assignment]
     """Sends a reply to a request event. The request's `weft-reply-to` header is the reply address. Fails with NOT_FOUND
     if the requester is no longer waiting.
     """
-
-    GetKey: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.events_pb2.GetKeyRequest,
-        weft.v1.events_pb2.GetKeyResponse,
-    ]
+    GetKey: _aio.UnaryUnaryMultiCallable[_events_pb2.GetKeyRequest, _events_pb2.GetKeyResponse]  # type: ignore[assignment]
     """Returns the latest event of a key in a compacted topic. The read is linearizable: it reflects every publish that
     was committed before the request. Fails with FAILED_PRECONDITION if the topic is not compacted.
     """
 
-class EventsServicer(metaclass=abc.ABCMeta):
+class EventsServicer(metaclass=_abc_1.ABCMeta):
     """Publishes and subscribes to events. Any node can serve these requests, and forwards them to the partition's owner
     (the shard leader).
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Publish(
         self,
-        request: weft.v1.events_pb2.PublishRequest,
+        request: _events_pb2.PublishRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.PublishResponse, collections.abc.Awaitable[weft.v1.events_pb2.PublishResponse]]:
+    ) -> _typing.Union[_events_pb2.PublishResponse, _abc.Awaitable[_events_pb2.PublishResponse]]:
         """Publishes 1 to 1,000 events and returns a receipt or an error for each."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PublishStream(
         self,
-        request_iterator: _MaybeAsyncIterator[weft.v1.events_pb2.PublishStreamRequest],
+        request_iterator: _MaybeAsyncIterator[_events_pb2.PublishStreamRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[weft.v1.events_pb2.PublishStreamResponse], collections.abc.AsyncIterator[weft.v1.events_pb2.PublishStreamResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_events_pb2.PublishStreamResponse], _abc.AsyncIterator[_events_pb2.PublishStreamResponse]]:
         """Publishes a pipelined stream of batches. The first frame must be `open`. Responses are sent as results become
         known, and may be out of order.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def OpenProducer(
         self,
-        request: weft.v1.events_pb2.OpenProducerRequest,
+        request: _events_pb2.OpenProducerRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.OpenProducerResponse, collections.abc.Awaitable[weft.v1.events_pb2.OpenProducerResponse]]:
+    ) -> _typing.Union[_events_pb2.OpenProducerResponse, _abc.Awaitable[_events_pb2.OpenProducerResponse]]:
         """Opens a session for an idempotent producer. Returns a new producer ID, or the next epoch of a named producer, which
         fences its previous session.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Subscribe(
         self,
-        request_iterator: _MaybeAsyncIterator[weft.v1.events_pb2.SubscribeRequest],
+        request_iterator: _MaybeAsyncIterator[_events_pb2.SubscribeRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[weft.v1.events_pb2.SubscribeResponse], collections.abc.AsyncIterator[weft.v1.events_pb2.SubscribeResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_events_pb2.SubscribeResponse], _abc.AsyncIterator[_events_pb2.SubscribeResponse]]:
         """Subscribes as a consumer of a group, or as an observer (a subscriber without a group). The first frame must be
         `open`.
 
@@ -576,35 +415,35 @@ class EventsServicer(metaclass=abc.ABCMeta):
         request stream keeps receiving events.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Request(
         self,
-        request: weft.v1.events_pb2.RequestEvent,
+        request: _events_pb2.RequestEvent,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.RequestReplies, collections.abc.Awaitable[weft.v1.events_pb2.RequestReplies]]:
+    ) -> _typing.Union[_events_pb2.RequestReplies, _abc.Awaitable[_events_pb2.RequestReplies]]:
         """Publishes a request event and waits for replies. Returns when enough replies have arrived or the timeout expires.
         Fails quickly with NO_RESPONDER if the event's partition has no subscriber. Fails with DEADLINE if no reply arrives
         before the timeout; the event stays in its topic.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Reply(
         self,
-        request: weft.v1.events_pb2.ReplyEvent,
+        request: _events_pb2.ReplyEvent,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.ReplyAnswer, collections.abc.Awaitable[weft.v1.events_pb2.ReplyAnswer]]:
+    ) -> _typing.Union[_events_pb2.ReplyAnswer, _abc.Awaitable[_events_pb2.ReplyAnswer]]:
         """Sends a reply to a request event. The request's `weft-reply-to` header is the reply address. Fails with NOT_FOUND
         if the requester is no longer waiting.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetKey(
         self,
-        request: weft.v1.events_pb2.GetKeyRequest,
+        request: _events_pb2.GetKeyRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.GetKeyResponse, collections.abc.Awaitable[weft.v1.events_pb2.GetKeyResponse]]:
+    ) -> _typing.Union[_events_pb2.GetKeyResponse, _abc.Awaitable[_events_pb2.GetKeyResponse]]:
         """Returns the latest event of a key in a compacted topic. The read is linearizable: it reflects every publish that
         was committed before the request. Fails with FAILED_PRECONDITION if the topic is not compacted.
         """
 
-def add_EventsServicer_to_server(servicer: EventsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_EventsServicer_to_server(servicer: EventsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

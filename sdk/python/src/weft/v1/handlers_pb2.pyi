@@ -3,29 +3,29 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from weft.v1 import events_pb2 as _events_pb2
+import builtins as _builtins
 import sys
-import typing
-import weft.v1.events_pb2
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Verdict:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _VerdictEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Verdict.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _VerdictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Verdict.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     VERDICT_UNSPECIFIED: _Verdict.ValueType  # 0
     """Treated as an invalid response: the event is retried."""
     VERDICT_HANDLED: _Verdict.ValueType  # 1
@@ -61,14 +61,14 @@ VERDICT_PUBLISH: Verdict.ValueType  # 5
 """Like HANDLED, and `outputs` are published exactly once if the ack takes effect. They are published as the identity
 `handler:NAMESPACE/TOPIC`, or as the caller of FinishEvent. If they are rejected, the event is retried.
 """
-global___Verdict = Verdict
+Global___Verdict: _TypeAlias = Verdict  # noqa: Y015
 
 class _HandlerState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _HandlerStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_HandlerState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _HandlerStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HandlerState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     HANDLER_STATE_UNSPECIFIED: _HandlerState.ValueType  # 0
     """No owner responded."""
     HANDLER_STATE_READY: _HandlerState.ValueType  # 1
@@ -89,114 +89,124 @@ HANDLER_STATE_WAITING: HandlerState.ValueType  # 2
 """No instance is available, or the handler was just bound. Events wait, and no failures are counted."""
 HANDLER_STATE_FAILING: HandlerState.ValueType  # 3
 """The last call failed or returned an invalid response. Its events are retried."""
-global___HandlerState = HandlerState
+Global___HandlerState: _TypeAlias = HandlerState  # noqa: Y015
 
-@typing.final
-class HandleRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class HandleRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
-    @property
-    def event(self) -> global___PushedEvent: ...
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    @_builtins.property
+    def event(self) -> Global___PushedEvent: ...
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        event: global___PushedEvent | None = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        event: Global___PushedEvent | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["event", b"event"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["event", b"event", "group", b"group", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "group", b"group", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HandleRequest = HandleRequest
+Global___HandleRequest: _TypeAlias = HandleRequest  # noqa: Y015
 
-@typing.final
-class HandleBatchRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class HandleBatchRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PushedEvent]: ...
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___PushedEvent]: ...
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        events: collections.abc.Iterable[global___PushedEvent] | None = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        events: _abc.Iterable[Global___PushedEvent] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "group", b"group", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "group", b"group", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HandleBatchRequest = HandleBatchRequest
+Global___HandleBatchRequest: _TypeAlias = HandleBatchRequest  # noqa: Y015
 
-@typing.final
-class PushedEvent(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PushedEvent(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    ATTEMPT_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    TOKEN_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    offset: builtins.int
-    attempt: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    ATTEMPT_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
+    attempt: _builtins.int
     """The delivery count, starting at 1. See `Delivery.attempt`."""
-    token: builtins.str
+    token: _builtins.str
     """Identifies the delivery in FinishEvent, after the handler has returned ACCEPTED."""
-    @property
-    def event(self) -> weft.v1.events_pb2.Event: ...
+    @_builtins.property
+    def event(self) -> _events_pb2.Event: ...
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
-        attempt: builtins.int = ...,
-        event: weft.v1.events_pb2.Event | None = ...,
-        token: builtins.str = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        attempt: _builtins.int = ...,
+        event: _events_pb2.Event | None = ...,
+        token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["event", b"event"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["attempt", b"attempt", "event", b"event", "offset", b"offset", "partition", b"partition", "token", b"token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "event", b"event", "offset", b"offset", "partition", b"partition", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PushedEvent = PushedEvent
+Global___PushedEvent: _TypeAlias = PushedEvent  # noqa: Y015
 
-@typing.final
-class HandleResponse(google.protobuf.message.Message):
+@_typing.final
+class HandleResponse(_message.Message):
     """The result of handling one event."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERDICT_FIELD_NUMBER: builtins.int
-    DELAY_MS_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    RESULT_FIELD_NUMBER: builtins.int
-    OUTPUTS_FIELD_NUMBER: builtins.int
-    verdict: global___Verdict.ValueType
-    delay_ms: builtins.int
+    VERDICT_FIELD_NUMBER: _builtins.int
+    DELAY_MS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    OUTPUTS_FIELD_NUMBER: _builtins.int
+    verdict: Global___Verdict.ValueType
+    delay_ms: _builtins.int
     """With RETRY, the delay before redelivery, in milliseconds. 0 selects the group's backoff."""
-    reason: builtins.str
+    reason: _builtins.str
     """With PARK, the reason, which is recorded with the parked event."""
-    @property
-    def result(self) -> weft.v1.events_pb2.Event:
+    @_builtins.property
+    def result(self) -> _events_pb2.Event:
         """With HANDLED or PUBLISH, a reply to the requester, as in Events.Reply. It is discarded if no client is waiting for
         it.
         """
 
-    @property
-    def outputs(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[weft.v1.events_pb2.Output]:
+    @_builtins.property
+    def outputs(self) -> _containers.RepeatedCompositeFieldContainer[_events_pb2.Output]:
         """With PUBLISH, the events to publish: at most 1,000 and 4 MiB. With any other verdict, they make the response
         invalid.
         """
@@ -204,70 +214,77 @@ class HandleResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        verdict: global___Verdict.ValueType = ...,
-        delay_ms: builtins.int = ...,
-        reason: builtins.str = ...,
-        result: weft.v1.events_pb2.Event | None = ...,
-        outputs: collections.abc.Iterable[weft.v1.events_pb2.Output] | None = ...,
+        verdict: Global___Verdict.ValueType = ...,
+        delay_ms: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        result: _events_pb2.Event | None = ...,
+        outputs: _abc.Iterable[_events_pb2.Output] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["result", b"result"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delay_ms", b"delay_ms", "outputs", b"outputs", "reason", b"reason", "result", b"result", "verdict", b"verdict"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "outputs", b"outputs", "reason", b"reason", "result", b"result", "verdict", b"verdict"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HandleResponse = HandleResponse
+Global___HandleResponse: _TypeAlias = HandleResponse  # noqa: Y015
 
-@typing.final
-class HandleBatchResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class HandleBatchResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESPONSES_FIELD_NUMBER: builtins.int
-    @property
-    def responses(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___HandleResponse]:
+    RESPONSES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def responses(self) -> _containers.RepeatedCompositeFieldContainer[Global___HandleResponse]:
         """One response per event, in request order."""
 
     def __init__(
         self,
         *,
-        responses: collections.abc.Iterable[global___HandleResponse] | None = ...,
+        responses: _abc.Iterable[Global___HandleResponse] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["responses", b"responses"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["responses", b"responses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HandleBatchResponse = HandleBatchResponse
+Global___HandleBatchResponse: _TypeAlias = HandleBatchResponse  # noqa: Y015
 
-@typing.final
-class BindHandlerRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class BindHandlerRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    METHOD_FIELD_NUMBER: builtins.int
-    START_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    STRUCTURED_FIELD_NUMBER: builtins.int
-    SECRETS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
-    service: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    STRUCTURED_FIELD_NUMBER: _builtins.int
+    SECRETS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    service: _builtins.str
     """A gRPC service name, "thrift:NAME" for a Thrift service, "http:NAME" for an HTTP service, or the URL of a webhook.
     The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires the permission to call
     its path.
     """
-    method: builtins.str
+    method: _builtins.str
     """"Handle" or "HandleBatch" for a gRPC service, "handle" for a Thrift service, the path without its leading slash for
     an HTTP service, and empty for a webhook.
     """
-    start: weft.v1.events_pb2.StartAt.ValueType
+    start: _events_pb2.StartAt.ValueType
     """The initial position of a new group: EARLIEST (the default) or NOW."""
-    filter: builtins.str
+    filter: _builtins.str
     """See `GroupSettings.filter`. If empty, the group's filter is left unchanged."""
-    structured: builtins.bool
+    structured: _builtins.bool
     """Sends webhook requests in CloudEvents structured mode (application/cloudevents+json) instead of binary mode, which
     has the data in the body and the attributes in headers.
     """
-    @property
-    def secrets(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def secrets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Signs the requests to a webhook or an HTTP service as Standard Webhooks specifies, once with each secret. A secret
         is "whsec_" and 24 to 64 random bytes in Base64. Pass one, or two during a rotation. If empty, the group keeps its
         secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them.
@@ -276,170 +293,203 @@ class BindHandlerRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
-        service: builtins.str = ...,
-        method: builtins.str = ...,
-        start: weft.v1.events_pb2.StartAt.ValueType = ...,
-        filter: builtins.str = ...,
-        structured: builtins.bool = ...,
-        secrets: collections.abc.Iterable[builtins.str] | None = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        service: _builtins.str = ...,
+        method: _builtins.str = ...,
+        start: _events_pb2.StartAt.ValueType = ...,
+        filter: _builtins.str = ...,
+        structured: _builtins.bool = ...,
+        secrets: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["filter", b"filter", "group", b"group", "method", b"method", "namespace", b"namespace", "secrets", b"secrets", "service", b"service", "start", b"start", "structured", b"structured", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "group", b"group", "method", b"method", "namespace", b"namespace", "secrets", b"secrets", "service", b"service", "start", b"start", "structured", b"structured", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BindHandlerRequest = BindHandlerRequest
+Global___BindHandlerRequest: _TypeAlias = BindHandlerRequest  # noqa: Y015
 
-@typing.final
-class UnbindHandlerRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class UnbindHandlerRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    group: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        group: builtins.str = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UnbindHandlerRequest = UnbindHandlerRequest
+Global___UnbindHandlerRequest: _TypeAlias = UnbindHandlerRequest  # noqa: Y015
 
-@typing.final
-class UnbindHandlerResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class UnbindHandlerResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UnbindHandlerResponse = UnbindHandlerResponse
+Global___UnbindHandlerResponse: _TypeAlias = UnbindHandlerResponse  # noqa: Y015
 
-@typing.final
-class ListHandlersRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListHandlersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    TOPIC_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    topic: builtins.str
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    topic: _builtins.str
     """If empty, the handlers of all topics are listed."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        topic: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        namespace: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListHandlersRequest = ListHandlersRequest
+Global___ListHandlersRequest: _TypeAlias = ListHandlersRequest  # noqa: Y015
 
-@typing.final
-class ListHandlersResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListHandlersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    HANDLERS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    HANDLERS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def handlers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Handler]:
+    @_builtins.property
+    def handlers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Handler]:
         """Sorted by topic and group."""
 
     def __init__(
         self,
         *,
-        handlers: collections.abc.Iterable[global___Handler] | None = ...,
-        next_page_token: builtins.str = ...,
+        handlers: _abc.Iterable[Global___Handler] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["handlers", b"handlers", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["handlers", b"handlers", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListHandlersResponse = ListHandlersResponse
+Global___ListHandlersResponse: _TypeAlias = ListHandlersResponse  # noqa: Y015
 
-@typing.final
-class Handler(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Handler(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    GROUP_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    METHOD_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    PROBLEM_FIELD_NUMBER: builtins.int
-    SINCE_MS_FIELD_NUMBER: builtins.int
-    STRUCTURED_FIELD_NUMBER: builtins.int
-    SECRET_COUNT_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    group: builtins.str
-    service: builtins.str
-    method: builtins.str
-    state: global___HandlerState.ValueType
-    problem: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    STRUCTURED_FIELD_NUMBER: _builtins.int
+    SECRET_COUNT_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    group: _builtins.str
+    service: _builtins.str
+    method: _builtins.str
+    state: Global___HandlerState.ValueType
+    problem: _builtins.str
     """A human-readable explanation of why events are waiting or failing."""
-    since_ms: builtins.int
+    since_ms: _builtins.int
     """When the handler entered this state, as Unix time in milliseconds."""
-    structured: builtins.bool
+    structured: _builtins.bool
     """See `BindHandlerRequest.structured`."""
-    secret_count: builtins.int
+    secret_count: _builtins.int
     """The number of secrets with which requests are signed. See `BindHandlerRequest.secrets`."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        group: builtins.str = ...,
-        service: builtins.str = ...,
-        method: builtins.str = ...,
-        state: global___HandlerState.ValueType = ...,
-        problem: builtins.str = ...,
-        since_ms: builtins.int = ...,
-        structured: builtins.bool = ...,
-        secret_count: builtins.int = ...,
+        topic: _builtins.str = ...,
+        group: _builtins.str = ...,
+        service: _builtins.str = ...,
+        method: _builtins.str = ...,
+        state: Global___HandlerState.ValueType = ...,
+        problem: _builtins.str = ...,
+        since_ms: _builtins.int = ...,
+        structured: _builtins.bool = ...,
+        secret_count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "method", b"method", "problem", b"problem", "secret_count", b"secret_count", "service", b"service", "since_ms", b"since_ms", "state", b"state", "structured", b"structured", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "method", b"method", "problem", b"problem", "secret_count", b"secret_count", "service", b"service", "since_ms", b"since_ms", "state", b"state", "structured", b"structured", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Handler = Handler
+Global___Handler: _TypeAlias = Handler  # noqa: Y015
 
-@typing.final
-class FinishEventRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class FinishEventRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOKEN_FIELD_NUMBER: builtins.int
-    RESPONSE_FIELD_NUMBER: builtins.int
-    token: builtins.str
+    TOKEN_FIELD_NUMBER: _builtins.int
+    RESPONSE_FIELD_NUMBER: _builtins.int
+    token: _builtins.str
     """The `token` of the pushed event."""
-    @property
-    def response(self) -> global___HandleResponse: ...
+    @_builtins.property
+    def response(self) -> Global___HandleResponse: ...
     def __init__(
         self,
         *,
-        token: builtins.str = ...,
-        response: global___HandleResponse | None = ...,
+        token: _builtins.str = ...,
+        response: Global___HandleResponse | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["response", b"response"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["response", b"response", "token", b"token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["response", b"response"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["response", b"response", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinishEventRequest = FinishEventRequest
+Global___FinishEventRequest: _TypeAlias = FinishEventRequest  # noqa: Y015
 
-@typing.final
-class FinishEventResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class FinishEventResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinishEventResponse = FinishEventResponse
+Global___FinishEventResponse: _TypeAlias = FinishEventResponse  # noqa: Y015

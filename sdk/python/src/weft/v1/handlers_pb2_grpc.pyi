@@ -3,184 +3,159 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.handlers_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import handlers_pb2 as _handlers_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class HandlersStub:
     """Manages handlers (push subscriptions): services and webhooks that receive a consumer group's events. Any node can
     serve these requests.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    BindHandler: grpc.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.BindHandlerRequest,
-        weft.v1.handlers_pb2.Handler,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> HandlersAsyncStub: ...
+    BindHandler: _grpc.UnaryUnaryMultiCallable[_handlers_pb2.BindHandlerRequest, _handlers_pb2.Handler]
     """Binds a consumer group to a handler, replacing any previous handler. The group is created if it does not exist. The
     handler does not have to be running yet: events wait until it is.
     """
-
-    UnbindHandler: grpc.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.UnbindHandlerRequest,
-        weft.v1.handlers_pb2.UnbindHandlerResponse,
-    ]
+    UnbindHandler: _grpc.UnaryUnaryMultiCallable[_handlers_pb2.UnbindHandlerRequest, _handlers_pb2.UnbindHandlerResponse]
     """Stops pushing a consumer group's events. The group keeps its position."""
-
-    ListHandlers: grpc.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.ListHandlersRequest,
-        weft.v1.handlers_pb2.ListHandlersResponse,
-    ]
+    ListHandlers: _grpc.UnaryUnaryMultiCallable[_handlers_pb2.ListHandlersRequest, _handlers_pb2.ListHandlersResponse]
     """Lists the handlers of a topic or of a namespace, with their state."""
-
-    FinishEvent: grpc.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.FinishEventRequest,
-        weft.v1.handlers_pb2.FinishEventResponse,
-    ]
+    FinishEvent: _grpc.UnaryUnaryMultiCallable[_handlers_pb2.FinishEventRequest, _handlers_pb2.FinishEventResponse]
     """Reports the result of an event for which the handler returned ACCEPTED. Fails with STALE_EPOCH or
     FAILED_PRECONDITION if the handler no longer holds the event, which is then redelivered.
     """
 
-class HandlersAsyncStub:
+@_typing.type_check_only
+class HandlersAsyncStub(HandlersStub):
     """Manages handlers (push subscriptions): services and webhooks that receive a consumer group's events. Any node can
     serve these requests.
     """
 
-    BindHandler: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.BindHandlerRequest,
-        weft.v1.handlers_pb2.Handler,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    BindHandler: _aio.UnaryUnaryMultiCallable[_handlers_pb2.BindHandlerRequest, _handlers_pb2.Handler]  # type: ignore[assignment]
     """Binds a consumer group to a handler, replacing any previous handler. The group is created if it does not exist. The
     handler does not have to be running yet: events wait until it is.
     """
-
-    UnbindHandler: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.UnbindHandlerRequest,
-        weft.v1.handlers_pb2.UnbindHandlerResponse,
-    ]
+    UnbindHandler: _aio.UnaryUnaryMultiCallable[_handlers_pb2.UnbindHandlerRequest, _handlers_pb2.UnbindHandlerResponse]  # type: ignore[assignment]
     """Stops pushing a consumer group's events. The group keeps its position."""
-
-    ListHandlers: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.ListHandlersRequest,
-        weft.v1.handlers_pb2.ListHandlersResponse,
-    ]
+    ListHandlers: _aio.UnaryUnaryMultiCallable[_handlers_pb2.ListHandlersRequest, _handlers_pb2.ListHandlersResponse]  # type: ignore[assignment]
     """Lists the handlers of a topic or of a namespace, with their state."""
-
-    FinishEvent: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.FinishEventRequest,
-        weft.v1.handlers_pb2.FinishEventResponse,
-    ]
+    FinishEvent: _aio.UnaryUnaryMultiCallable[_handlers_pb2.FinishEventRequest, _handlers_pb2.FinishEventResponse]  # type: ignore[assignment]
     """Reports the result of an event for which the handler returned ACCEPTED. Fails with STALE_EPOCH or
     FAILED_PRECONDITION if the handler no longer holds the event, which is then redelivered.
     """
 
-class HandlersServicer(metaclass=abc.ABCMeta):
+class HandlersServicer(metaclass=_abc_1.ABCMeta):
     """Manages handlers (push subscriptions): services and webhooks that receive a consumer group's events. Any node can
     serve these requests.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def BindHandler(
         self,
-        request: weft.v1.handlers_pb2.BindHandlerRequest,
+        request: _handlers_pb2.BindHandlerRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.handlers_pb2.Handler, collections.abc.Awaitable[weft.v1.handlers_pb2.Handler]]:
+    ) -> _typing.Union[_handlers_pb2.Handler, _abc.Awaitable[_handlers_pb2.Handler]]:
         """Binds a consumer group to a handler, replacing any previous handler. The group is created if it does not exist. The
         handler does not have to be running yet: events wait until it is.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def UnbindHandler(
         self,
-        request: weft.v1.handlers_pb2.UnbindHandlerRequest,
+        request: _handlers_pb2.UnbindHandlerRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.handlers_pb2.UnbindHandlerResponse, collections.abc.Awaitable[weft.v1.handlers_pb2.UnbindHandlerResponse]]:
+    ) -> _typing.Union[_handlers_pb2.UnbindHandlerResponse, _abc.Awaitable[_handlers_pb2.UnbindHandlerResponse]]:
         """Stops pushing a consumer group's events. The group keeps its position."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListHandlers(
         self,
-        request: weft.v1.handlers_pb2.ListHandlersRequest,
+        request: _handlers_pb2.ListHandlersRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.handlers_pb2.ListHandlersResponse, collections.abc.Awaitable[weft.v1.handlers_pb2.ListHandlersResponse]]:
+    ) -> _typing.Union[_handlers_pb2.ListHandlersResponse, _abc.Awaitable[_handlers_pb2.ListHandlersResponse]]:
         """Lists the handlers of a topic or of a namespace, with their state."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def FinishEvent(
         self,
-        request: weft.v1.handlers_pb2.FinishEventRequest,
+        request: _handlers_pb2.FinishEventRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.handlers_pb2.FinishEventResponse, collections.abc.Awaitable[weft.v1.handlers_pb2.FinishEventResponse]]:
+    ) -> _typing.Union[_handlers_pb2.FinishEventResponse, _abc.Awaitable[_handlers_pb2.FinishEventResponse]]:
         """Reports the result of an event for which the handler returned ACCEPTED. Fails with STALE_EPOCH or
         FAILED_PRECONDITION if the handler no longer holds the event, which is then redelivered.
         """
 
-def add_HandlersServicer_to_server(servicer: HandlersServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_HandlersServicer_to_server(servicer: HandlersServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class EventHandlerStub:
     """The interface that nodes call on a handler's instances. Implement one of the two methods, alongside the service's
     own. Delivery is at least once. Only one event per key is in flight at a time, unless the group's order is NONE.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Handle: grpc.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.HandleRequest,
-        weft.v1.handlers_pb2.HandleResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> EventHandlerAsyncStub: ...
+    Handle: _grpc.UnaryUnaryMultiCallable[_handlers_pb2.HandleRequest, _handlers_pb2.HandleResponse]
     """Handles one event."""
-
-    HandleBatch: grpc.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.HandleBatchRequest,
-        weft.v1.handlers_pb2.HandleBatchResponse,
-    ]
+    HandleBatch: _grpc.UnaryUnaryMultiCallable[_handlers_pb2.HandleBatchRequest, _handlers_pb2.HandleBatchResponse]
     """Handles 1 to 500 events."""
 
-class EventHandlerAsyncStub:
+@_typing.type_check_only
+class EventHandlerAsyncStub(EventHandlerStub):
     """The interface that nodes call on a handler's instances. Implement one of the two methods, alongside the service's
     own. Delivery is at least once. Only one event per key is in flight at a time, unless the group's order is NONE.
     """
 
-    Handle: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.HandleRequest,
-        weft.v1.handlers_pb2.HandleResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Handle: _aio.UnaryUnaryMultiCallable[_handlers_pb2.HandleRequest, _handlers_pb2.HandleResponse]  # type: ignore[assignment]
     """Handles one event."""
-
-    HandleBatch: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.handlers_pb2.HandleBatchRequest,
-        weft.v1.handlers_pb2.HandleBatchResponse,
-    ]
+    HandleBatch: _aio.UnaryUnaryMultiCallable[_handlers_pb2.HandleBatchRequest, _handlers_pb2.HandleBatchResponse]  # type: ignore[assignment]
     """Handles 1 to 500 events."""
 
-class EventHandlerServicer(metaclass=abc.ABCMeta):
+class EventHandlerServicer(metaclass=_abc_1.ABCMeta):
     """The interface that nodes call on a handler's instances. Implement one of the two methods, alongside the service's
     own. Delivery is at least once. Only one event per key is in flight at a time, unless the group's order is NONE.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Handle(
         self,
-        request: weft.v1.handlers_pb2.HandleRequest,
+        request: _handlers_pb2.HandleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.handlers_pb2.HandleResponse, collections.abc.Awaitable[weft.v1.handlers_pb2.HandleResponse]]:
+    ) -> _typing.Union[_handlers_pb2.HandleResponse, _abc.Awaitable[_handlers_pb2.HandleResponse]]:
         """Handles one event."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def HandleBatch(
         self,
-        request: weft.v1.handlers_pb2.HandleBatchRequest,
+        request: _handlers_pb2.HandleBatchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.handlers_pb2.HandleBatchResponse, collections.abc.Awaitable[weft.v1.handlers_pb2.HandleBatchResponse]]:
+    ) -> _typing.Union[_handlers_pb2.HandleBatchResponse, _abc.Awaitable[_handlers_pb2.HandleBatchResponse]]:
         """Handles 1 to 500 events."""
 
-def add_EventHandlerServicer_to_server(servicer: EventHandlerServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_EventHandlerServicer_to_server(servicer: EventHandlerServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,28 +3,28 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _KafkaGroupState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _KafkaGroupStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_KafkaGroupState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _KafkaGroupStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KafkaGroupState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     KAFKA_GROUP_STATE_UNSPECIFIED: _KafkaGroupState.ValueType  # 0
     KAFKA_GROUP_STATE_EMPTY: _KafkaGroupState.ValueType  # 1
     """The group has no members."""
@@ -48,14 +48,14 @@ KAFKA_GROUP_STATE_COMPLETING_REBALANCE: KafkaGroupState.ValueType  # 3
 over partitions.
 """
 KAFKA_GROUP_STATE_STABLE: KafkaGroupState.ValueType  # 4
-global___KafkaGroupState = KafkaGroupState
+Global___KafkaGroupState: _TypeAlias = KafkaGroupState  # noqa: Y015
 
 class _KafkaTransactionState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _KafkaTransactionStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_KafkaTransactionState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _KafkaTransactionStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_KafkaTransactionState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     KAFKA_TRANSACTION_STATE_UNSPECIFIED: _KafkaTransactionState.ValueType  # 0
     KAFKA_TRANSACTION_STATE_EMPTY: _KafkaTransactionState.ValueType  # 1
     """The producer has not begun a transaction."""
@@ -81,418 +81,491 @@ KAFKA_TRANSACTION_STATE_PREPARE_ABORT: KafkaTransactionState.ValueType  # 4
 """The transaction is aborted, and some of its partitions or groups have yet to apply that."""
 KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT: KafkaTransactionState.ValueType  # 5
 KAFKA_TRANSACTION_STATE_COMPLETE_ABORT: KafkaTransactionState.ValueType  # 6
-global___KafkaTransactionState = KafkaTransactionState
+Global___KafkaTransactionState: _TypeAlias = KafkaTransactionState  # noqa: Y015
 
-@typing.final
-class KafkaGroup(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class KafkaGroup(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    PROTOCOL_TYPE_FIELD_NUMBER: builtins.int
-    PROTOCOL_FIELD_NUMBER: builtins.int
-    GENERATION_FIELD_NUMBER: builtins.int
-    MEMBERS_FIELD_NUMBER: builtins.int
-    OFFSETS_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
-    state: global___KafkaGroupState.ValueType
-    protocol_type: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    PROTOCOL_TYPE_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
+    state: Global___KafkaGroupState.ValueType
+    protocol_type: _builtins.str
     """"consumer" for consumers. Empty if the group has only committed offsets."""
-    protocol: builtins.str
+    protocol: _builtins.str
     """The partition assignor that the members agreed on, such as "range". If the coordinator assigns the partitions
     (`group.protocol=consumer`), it is "server/uniform" or "server/range".
     """
-    generation: builtins.int
+    generation: _builtins.int
     """Increases with each rebalance."""
-    @property
-    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaGroupMember]: ...
-    @property
-    def offsets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaGroupOffset]:
+    @_builtins.property
+    def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaGroupMember]: ...
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaGroupOffset]:
         """Ordered by topic and partition."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        state: global___KafkaGroupState.ValueType = ...,
-        protocol_type: builtins.str = ...,
-        protocol: builtins.str = ...,
-        generation: builtins.int = ...,
-        members: collections.abc.Iterable[global___KafkaGroupMember] | None = ...,
-        offsets: collections.abc.Iterable[global___KafkaGroupOffset] | None = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        state: Global___KafkaGroupState.ValueType = ...,
+        protocol_type: _builtins.str = ...,
+        protocol: _builtins.str = ...,
+        generation: _builtins.int = ...,
+        members: _abc.Iterable[Global___KafkaGroupMember] | None = ...,
+        offsets: _abc.Iterable[Global___KafkaGroupOffset] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["generation", b"generation", "members", b"members", "name", b"name", "namespace", b"namespace", "offsets", b"offsets", "protocol", b"protocol", "protocol_type", b"protocol_type", "state", b"state"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "members", b"members", "name", b"name", "namespace", b"namespace", "offsets", b"offsets", "protocol", b"protocol", "protocol_type", b"protocol_type", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KafkaGroup = KafkaGroup
+Global___KafkaGroup: _TypeAlias = KafkaGroup  # noqa: Y015
 
-@typing.final
-class KafkaGroupMember(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class KafkaGroupMember(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MEMBER_ID_FIELD_NUMBER: builtins.int
-    INSTANCE_ID_FIELD_NUMBER: builtins.int
-    CLIENT_ID_FIELD_NUMBER: builtins.int
-    CLIENT_HOST_FIELD_NUMBER: builtins.int
-    ASSIGNMENTS_FIELD_NUMBER: builtins.int
-    member_id: builtins.str
-    instance_id: builtins.str
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    INSTANCE_ID_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    CLIENT_HOST_FIELD_NUMBER: _builtins.int
+    ASSIGNMENTS_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.str
+    instance_id: _builtins.str
     """The `group.instance.id` of a static member."""
-    client_id: builtins.str
-    client_host: builtins.str
-    @property
-    def assignments(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaAssignment]:
+    client_id: _builtins.str
+    client_host: _builtins.str
+    @_builtins.property
+    def assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaAssignment]:
         """Empty unless the protocol type is "consumer"."""
 
     def __init__(
         self,
         *,
-        member_id: builtins.str = ...,
-        instance_id: builtins.str = ...,
-        client_id: builtins.str = ...,
-        client_host: builtins.str = ...,
-        assignments: collections.abc.Iterable[global___KafkaAssignment] | None = ...,
+        member_id: _builtins.str = ...,
+        instance_id: _builtins.str = ...,
+        client_id: _builtins.str = ...,
+        client_host: _builtins.str = ...,
+        assignments: _abc.Iterable[Global___KafkaAssignment] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["assignments", b"assignments", "client_host", b"client_host", "client_id", b"client_id", "instance_id", b"instance_id", "member_id", b"member_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "client_host", b"client_host", "client_id", b"client_id", "instance_id", b"instance_id", "member_id", b"member_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KafkaGroupMember = KafkaGroupMember
+Global___KafkaGroupMember: _TypeAlias = KafkaGroupMember  # noqa: Y015
 
-@typing.final
-class KafkaAssignment(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class KafkaAssignment(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    @property
-    def partitions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        partitions: collections.abc.Iterable[builtins.int] | None = ...,
+        topic: _builtins.str = ...,
+        partitions: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["partitions", b"partitions", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KafkaAssignment = KafkaAssignment
+Global___KafkaAssignment: _TypeAlias = KafkaAssignment  # noqa: Y015
 
-@typing.final
-class KafkaGroupOffset(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class KafkaGroupOffset(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    END_OFFSET_FIELD_NUMBER: builtins.int
-    LAG_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    partition: builtins.int
-    offset: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    partition: _builtins.int
+    offset: _builtins.int
     """The next offset that the group will read."""
-    metadata: builtins.str
+    metadata: _builtins.str
     """The text that the client committed with the offset."""
-    end_offset: builtins.int
+    end_offset: _builtins.int
     """Output only: the partition's end offset. Absent if its leader did not respond."""
-    lag: builtins.int
+    lag: _builtins.int
     """Output only: the number of offsets from `offset` to `end_offset`, without those that retention has deleted."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        partition: builtins.int = ...,
-        offset: builtins.int = ...,
-        metadata: builtins.str = ...,
-        end_offset: builtins.int | None = ...,
-        lag: builtins.int | None = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        metadata: _builtins.str = ...,
+        end_offset: _builtins.int | None = ...,
+        lag: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_end_offset", b"_end_offset", "_lag", b"_lag", "end_offset", b"end_offset", "lag", b"lag"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_end_offset", b"_end_offset", "_lag", b"_lag", "end_offset", b"end_offset", "lag", b"lag", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_end_offset", b"_end_offset"]) -> typing.Literal["end_offset"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lag", b"_lag"]) -> typing.Literal["lag"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "_lag", b"_lag", "end_offset", b"end_offset", "lag", b"lag"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset", "_lag", b"_lag", "end_offset", b"end_offset", "lag", b"lag", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__end_offset: _TypeAlias = _typing.Literal["end_offset"]  # noqa: Y015
+    _WhichOneofArgType__end_offset: _TypeAlias = _typing.Literal["_end_offset", b"_end_offset"]  # noqa: Y015
+    _WhichOneofReturnType__lag: _TypeAlias = _typing.Literal["lag"]  # noqa: Y015
+    _WhichOneofArgType__lag: _TypeAlias = _typing.Literal["_lag", b"_lag"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__end_offset) -> _WhichOneofReturnType__end_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lag) -> _WhichOneofReturnType__lag | None: ...
 
-global___KafkaGroupOffset = KafkaGroupOffset
+Global___KafkaGroupOffset: _TypeAlias = KafkaGroupOffset  # noqa: Y015
 
-@typing.final
-class ListKafkaGroupsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListKafkaGroupsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    ALL_NAMESPACES_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    all_namespaces: builtins.bool
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    ALL_NAMESPACES_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    all_namespaces: _builtins.bool
     """Lists the groups of all namespaces that the caller may read."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        all_namespaces: builtins.bool = ...,
+        namespace: _builtins.str = ...,
+        all_namespaces: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["all_namespaces", b"all_namespaces", "namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_namespaces", b"all_namespaces", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListKafkaGroupsRequest = ListKafkaGroupsRequest
+Global___ListKafkaGroupsRequest: _TypeAlias = ListKafkaGroupsRequest  # noqa: Y015
 
-@typing.final
-class ListKafkaGroupsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListKafkaGroupsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUPS_FIELD_NUMBER: builtins.int
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaGroupSummary]: ...
+    GROUPS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaGroupSummary]: ...
     def __init__(
         self,
         *,
-        groups: collections.abc.Iterable[global___KafkaGroupSummary] | None = ...,
+        groups: _abc.Iterable[Global___KafkaGroupSummary] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["groups", b"groups"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListKafkaGroupsResponse = ListKafkaGroupsResponse
+Global___ListKafkaGroupsResponse: _TypeAlias = ListKafkaGroupsResponse  # noqa: Y015
 
-@typing.final
-class KafkaGroupSummary(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class KafkaGroupSummary(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    PROTOCOL_TYPE_FIELD_NUMBER: builtins.int
-    MEMBERS_FIELD_NUMBER: builtins.int
-    TOPICS_FIELD_NUMBER: builtins.int
-    COMMITS_IN_TRANSACTIONS_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
-    state: global___KafkaGroupState.ValueType
-    protocol_type: builtins.str
-    members: builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    PROTOCOL_TYPE_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    COMMITS_IN_TRANSACTIONS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
+    state: Global___KafkaGroupState.ValueType
+    protocol_type: _builtins.str
+    members: _builtins.int
     """Number of members."""
-    commits_in_transactions: builtins.bool
+    commits_in_transactions: _builtins.bool
     """Whether the group's last commit was part of a transaction."""
-    @property
-    def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The topics for which the group has committed offsets."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        state: global___KafkaGroupState.ValueType = ...,
-        protocol_type: builtins.str = ...,
-        members: builtins.int = ...,
-        topics: collections.abc.Iterable[builtins.str] | None = ...,
-        commits_in_transactions: builtins.bool = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        state: Global___KafkaGroupState.ValueType = ...,
+        protocol_type: _builtins.str = ...,
+        members: _builtins.int = ...,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        commits_in_transactions: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["commits_in_transactions", b"commits_in_transactions", "members", b"members", "name", b"name", "namespace", b"namespace", "protocol_type", b"protocol_type", "state", b"state", "topics", b"topics"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commits_in_transactions", b"commits_in_transactions", "members", b"members", "name", b"name", "namespace", b"namespace", "protocol_type", b"protocol_type", "state", b"state", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KafkaGroupSummary = KafkaGroupSummary
+Global___KafkaGroupSummary: _TypeAlias = KafkaGroupSummary  # noqa: Y015
 
-@typing.final
-class DescribeKafkaGroupRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeKafkaGroupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeKafkaGroupRequest = DescribeKafkaGroupRequest
+Global___DescribeKafkaGroupRequest: _TypeAlias = DescribeKafkaGroupRequest  # noqa: Y015
 
-@typing.final
-class SetKafkaGroupOffsetsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SetKafkaGroupOffsetsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    OFFSETS_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
-    @property
-    def offsets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaGroupOffset]: ...
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaGroupOffset]: ...
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        offsets: collections.abc.Iterable[global___KafkaGroupOffset] | None = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        offsets: _abc.Iterable[Global___KafkaGroupOffset] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "namespace", b"namespace", "offsets", b"offsets"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "namespace", b"namespace", "offsets", b"offsets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetKafkaGroupOffsetsRequest = SetKafkaGroupOffsetsRequest
+Global___SetKafkaGroupOffsetsRequest: _TypeAlias = SetKafkaGroupOffsetsRequest  # noqa: Y015
 
-@typing.final
-class SetKafkaGroupOffsetsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SetKafkaGroupOffsetsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetKafkaGroupOffsetsResponse = SetKafkaGroupOffsetsResponse
+Global___SetKafkaGroupOffsetsResponse: _TypeAlias = SetKafkaGroupOffsetsResponse  # noqa: Y015
 
-@typing.final
-class DeleteKafkaGroupRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteKafkaGroupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteKafkaGroupRequest = DeleteKafkaGroupRequest
+Global___DeleteKafkaGroupRequest: _TypeAlias = DeleteKafkaGroupRequest  # noqa: Y015
 
-@typing.final
-class DeleteKafkaGroupResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteKafkaGroupResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteKafkaGroupResponse = DeleteKafkaGroupResponse
+Global___DeleteKafkaGroupResponse: _TypeAlias = DeleteKafkaGroupResponse  # noqa: Y015
 
-@typing.final
-class KafkaTransaction(google.protobuf.message.Message):
+@_typing.final
+class KafkaTransaction(_message.Message):
     """A transactional ID and its latest transaction."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTIONAL_ID_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    PRODUCER_ID_FIELD_NUMBER: builtins.int
-    PRODUCER_EPOCH_FIELD_NUMBER: builtins.int
-    PRINCIPAL_FIELD_NUMBER: builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    STARTED_MS_FIELD_NUMBER: builtins.int
-    AGE_MS_FIELD_NUMBER: builtins.int
-    PARTITIONS_FIELD_NUMBER: builtins.int
-    GROUPS_FIELD_NUMBER: builtins.int
-    transactional_id: builtins.str
+    TRANSACTIONAL_ID_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    PRODUCER_ID_FIELD_NUMBER: _builtins.int
+    PRODUCER_EPOCH_FIELD_NUMBER: _builtins.int
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    STARTED_MS_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    transactional_id: _builtins.str
     """The producer's `transactional.id`."""
-    namespace: builtins.str
-    state: global___KafkaTransactionState.ValueType
-    producer_id: builtins.int
-    producer_epoch: builtins.int
-    principal: builtins.str
+    namespace: _builtins.str
+    state: Global___KafkaTransactionState.ValueType
+    producer_id: _builtins.int
+    producer_epoch: _builtins.int
+    principal: _builtins.str
     """The only principal that may use the ID. Empty if any may."""
-    timeout_ms: builtins.int
+    timeout_ms: _builtins.int
     """The time after which an undecided transaction is aborted, in milliseconds."""
-    started_ms: builtins.int
+    started_ms: _builtins.int
     """When the transaction began, as Unix time in milliseconds. 0 if it is complete."""
-    age_ms: builtins.int
+    age_ms: _builtins.int
     """Milliseconds since the transaction began. 0 if it is complete."""
-    @property
-    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaAssignment]:
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaAssignment]:
         """The partitions that the transaction writes to, ordered by topic."""
 
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The Kafka groups whose offsets the transaction commits."""
 
     def __init__(
         self,
         *,
-        transactional_id: builtins.str = ...,
-        namespace: builtins.str = ...,
-        state: global___KafkaTransactionState.ValueType = ...,
-        producer_id: builtins.int = ...,
-        producer_epoch: builtins.int = ...,
-        principal: builtins.str = ...,
-        timeout_ms: builtins.int = ...,
-        started_ms: builtins.int = ...,
-        age_ms: builtins.int = ...,
-        partitions: collections.abc.Iterable[global___KafkaAssignment] | None = ...,
-        groups: collections.abc.Iterable[builtins.str] | None = ...,
+        transactional_id: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        state: Global___KafkaTransactionState.ValueType = ...,
+        producer_id: _builtins.int = ...,
+        producer_epoch: _builtins.int = ...,
+        principal: _builtins.str = ...,
+        timeout_ms: _builtins.int = ...,
+        started_ms: _builtins.int = ...,
+        age_ms: _builtins.int = ...,
+        partitions: _abc.Iterable[Global___KafkaAssignment] | None = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["age_ms", b"age_ms", "groups", b"groups", "namespace", b"namespace", "partitions", b"partitions", "principal", b"principal", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "started_ms", b"started_ms", "state", b"state", "timeout_ms", b"timeout_ms", "transactional_id", b"transactional_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "groups", b"groups", "namespace", b"namespace", "partitions", b"partitions", "principal", b"principal", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "started_ms", b"started_ms", "state", b"state", "timeout_ms", b"timeout_ms", "transactional_id", b"transactional_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KafkaTransaction = KafkaTransaction
+Global___KafkaTransaction: _TypeAlias = KafkaTransaction  # noqa: Y015
 
-@typing.final
-class ListKafkaTransactionsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListKafkaTransactionsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    ALL_NAMESPACES_FIELD_NUMBER: builtins.int
-    INCLUDE_IDLE_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    all_namespaces: builtins.bool
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    ALL_NAMESPACES_FIELD_NUMBER: _builtins.int
+    INCLUDE_IDLE_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    all_namespaces: _builtins.bool
     """Lists the transactions of all namespaces that the caller may read."""
-    include_idle: builtins.bool
+    include_idle: _builtins.bool
     """Also lists the transactional IDs that have no transaction in progress."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        all_namespaces: builtins.bool = ...,
-        include_idle: builtins.bool = ...,
+        namespace: _builtins.str = ...,
+        all_namespaces: _builtins.bool = ...,
+        include_idle: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["all_namespaces", b"all_namespaces", "include_idle", b"include_idle", "namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_namespaces", b"all_namespaces", "include_idle", b"include_idle", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListKafkaTransactionsRequest = ListKafkaTransactionsRequest
+Global___ListKafkaTransactionsRequest: _TypeAlias = ListKafkaTransactionsRequest  # noqa: Y015
 
-@typing.final
-class ListKafkaTransactionsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListKafkaTransactionsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTIONS_FIELD_NUMBER: builtins.int
-    @property
-    def transactions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaTransaction]: ...
+    TRANSACTIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def transactions(self) -> _containers.RepeatedCompositeFieldContainer[Global___KafkaTransaction]: ...
     def __init__(
         self,
         *,
-        transactions: collections.abc.Iterable[global___KafkaTransaction] | None = ...,
+        transactions: _abc.Iterable[Global___KafkaTransaction] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["transactions", b"transactions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["transactions", b"transactions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListKafkaTransactionsResponse = ListKafkaTransactionsResponse
+Global___ListKafkaTransactionsResponse: _TypeAlias = ListKafkaTransactionsResponse  # noqa: Y015
 
-@typing.final
-class AbortKafkaTransactionRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class AbortKafkaTransactionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TRANSACTIONAL_ID_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    RELEASE_FIELD_NUMBER: builtins.int
-    transactional_id: builtins.str
-    namespace: builtins.str
-    release: builtins.bool
+    TRANSACTIONAL_ID_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    transactional_id: _builtins.str
+    namespace: _builtins.str
+    release: _builtins.bool
     """Also lets another principal use the transactional ID. The ID then need not have an open transaction."""
     def __init__(
         self,
         *,
-        transactional_id: builtins.str = ...,
-        namespace: builtins.str = ...,
-        release: builtins.bool = ...,
+        transactional_id: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        release: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "release", b"release", "transactional_id", b"transactional_id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "release", b"release", "transactional_id", b"transactional_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AbortKafkaTransactionRequest = AbortKafkaTransactionRequest
+Global___AbortKafkaTransactionRequest: _TypeAlias = AbortKafkaTransactionRequest  # noqa: Y015
 
-@typing.final
-class AbortKafkaTransactionResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class AbortKafkaTransactionResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AbortKafkaTransactionResponse = AbortKafkaTransactionResponse
+Global___AbortKafkaTransactionResponse: _TypeAlias = AbortKafkaTransactionResponse  # noqa: Y015

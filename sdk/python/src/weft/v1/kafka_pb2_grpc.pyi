@@ -3,166 +3,141 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.kafka_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import kafka_pb2 as _kafka_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class KafkaGroupsStub:
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
     assigns whole partitions to its members, and commits one offset per partition.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    ListKafkaGroups: grpc.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.ListKafkaGroupsRequest,
-        weft.v1.kafka_pb2.ListKafkaGroupsResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> KafkaGroupsAsyncStub: ...
+    ListKafkaGroups: _grpc.UnaryUnaryMultiCallable[_kafka_pb2.ListKafkaGroupsRequest, _kafka_pb2.ListKafkaGroupsResponse]
     """Lists the Kafka groups of a namespace, ordered by name. Fails if a coordinator does not respond."""
-
-    DescribeKafkaGroup: grpc.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.DescribeKafkaGroupRequest,
-        weft.v1.kafka_pb2.KafkaGroup,
-    ]
+    DescribeKafkaGroup: _grpc.UnaryUnaryMultiCallable[_kafka_pb2.DescribeKafkaGroupRequest, _kafka_pb2.KafkaGroup]
     """Returns a group's members, committed offsets and lag. Fails with UNKNOWN_GROUP if the group does not exist."""
-
-    SetKafkaGroupOffsets: grpc.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.SetKafkaGroupOffsetsRequest,
-        weft.v1.kafka_pb2.SetKafkaGroupOffsetsResponse,
-    ]
+    SetKafkaGroupOffsets: _grpc.UnaryUnaryMultiCallable[_kafka_pb2.SetKafkaGroupOffsetsRequest, _kafka_pb2.SetKafkaGroupOffsetsResponse]
     """Commits offsets, and creates the group if necessary. Fails with FAILED_PRECONDITION if the group has members."""
-
-    DeleteKafkaGroup: grpc.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.DeleteKafkaGroupRequest,
-        weft.v1.kafka_pb2.DeleteKafkaGroupResponse,
-    ]
+    DeleteKafkaGroup: _grpc.UnaryUnaryMultiCallable[_kafka_pb2.DeleteKafkaGroupRequest, _kafka_pb2.DeleteKafkaGroupResponse]
     """Deletes a group and its offsets. Fails with FAILED_PRECONDITION if the group has members."""
 
-class KafkaGroupsAsyncStub:
+@_typing.type_check_only
+class KafkaGroupsAsyncStub(KafkaGroupsStub):
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
     assigns whole partitions to its members, and commits one offset per partition.
     """
 
-    ListKafkaGroups: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.ListKafkaGroupsRequest,
-        weft.v1.kafka_pb2.ListKafkaGroupsResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    ListKafkaGroups: _aio.UnaryUnaryMultiCallable[_kafka_pb2.ListKafkaGroupsRequest, _kafka_pb2.ListKafkaGroupsResponse]  # type: ignore[assignment]
     """Lists the Kafka groups of a namespace, ordered by name. Fails if a coordinator does not respond."""
-
-    DescribeKafkaGroup: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.DescribeKafkaGroupRequest,
-        weft.v1.kafka_pb2.KafkaGroup,
-    ]
+    DescribeKafkaGroup: _aio.UnaryUnaryMultiCallable[_kafka_pb2.DescribeKafkaGroupRequest, _kafka_pb2.KafkaGroup]  # type: ignore[assignment]
     """Returns a group's members, committed offsets and lag. Fails with UNKNOWN_GROUP if the group does not exist."""
-
-    SetKafkaGroupOffsets: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.SetKafkaGroupOffsetsRequest,
-        weft.v1.kafka_pb2.SetKafkaGroupOffsetsResponse,
-    ]
+    SetKafkaGroupOffsets: _aio.UnaryUnaryMultiCallable[_kafka_pb2.SetKafkaGroupOffsetsRequest, _kafka_pb2.SetKafkaGroupOffsetsResponse]  # type: ignore[assignment]
     """Commits offsets, and creates the group if necessary. Fails with FAILED_PRECONDITION if the group has members."""
-
-    DeleteKafkaGroup: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.DeleteKafkaGroupRequest,
-        weft.v1.kafka_pb2.DeleteKafkaGroupResponse,
-    ]
+    DeleteKafkaGroup: _aio.UnaryUnaryMultiCallable[_kafka_pb2.DeleteKafkaGroupRequest, _kafka_pb2.DeleteKafkaGroupResponse]  # type: ignore[assignment]
     """Deletes a group and its offsets. Fails with FAILED_PRECONDITION if the group has members."""
 
-class KafkaGroupsServicer(metaclass=abc.ABCMeta):
+class KafkaGroupsServicer(metaclass=_abc_1.ABCMeta):
     """Administration of the consumer groups of Kafka clients. Unlike a Weft consumer group, a Kafka group can span topics,
     assigns whole partitions to its members, and commits one offset per partition.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListKafkaGroups(
         self,
-        request: weft.v1.kafka_pb2.ListKafkaGroupsRequest,
+        request: _kafka_pb2.ListKafkaGroupsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.kafka_pb2.ListKafkaGroupsResponse, collections.abc.Awaitable[weft.v1.kafka_pb2.ListKafkaGroupsResponse]]:
+    ) -> _typing.Union[_kafka_pb2.ListKafkaGroupsResponse, _abc.Awaitable[_kafka_pb2.ListKafkaGroupsResponse]]:
         """Lists the Kafka groups of a namespace, ordered by name. Fails if a coordinator does not respond."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeKafkaGroup(
         self,
-        request: weft.v1.kafka_pb2.DescribeKafkaGroupRequest,
+        request: _kafka_pb2.DescribeKafkaGroupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.kafka_pb2.KafkaGroup, collections.abc.Awaitable[weft.v1.kafka_pb2.KafkaGroup]]:
+    ) -> _typing.Union[_kafka_pb2.KafkaGroup, _abc.Awaitable[_kafka_pb2.KafkaGroup]]:
         """Returns a group's members, committed offsets and lag. Fails with UNKNOWN_GROUP if the group does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetKafkaGroupOffsets(
         self,
-        request: weft.v1.kafka_pb2.SetKafkaGroupOffsetsRequest,
+        request: _kafka_pb2.SetKafkaGroupOffsetsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.kafka_pb2.SetKafkaGroupOffsetsResponse, collections.abc.Awaitable[weft.v1.kafka_pb2.SetKafkaGroupOffsetsResponse]]:
+    ) -> _typing.Union[_kafka_pb2.SetKafkaGroupOffsetsResponse, _abc.Awaitable[_kafka_pb2.SetKafkaGroupOffsetsResponse]]:
         """Commits offsets, and creates the group if necessary. Fails with FAILED_PRECONDITION if the group has members."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteKafkaGroup(
         self,
-        request: weft.v1.kafka_pb2.DeleteKafkaGroupRequest,
+        request: _kafka_pb2.DeleteKafkaGroupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.kafka_pb2.DeleteKafkaGroupResponse, collections.abc.Awaitable[weft.v1.kafka_pb2.DeleteKafkaGroupResponse]]:
+    ) -> _typing.Union[_kafka_pb2.DeleteKafkaGroupResponse, _abc.Awaitable[_kafka_pb2.DeleteKafkaGroupResponse]]:
         """Deletes a group and its offsets. Fails with FAILED_PRECONDITION if the group has members."""
 
-def add_KafkaGroupsServicer_to_server(servicer: KafkaGroupsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_KafkaGroupsServicer_to_server(servicer: KafkaGroupsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class KafkaTransactionsStub:
     """Administration of the transactions of Kafka producers."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    ListKafkaTransactions: grpc.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.ListKafkaTransactionsRequest,
-        weft.v1.kafka_pb2.ListKafkaTransactionsResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> KafkaTransactionsAsyncStub: ...
+    ListKafkaTransactions: _grpc.UnaryUnaryMultiCallable[_kafka_pb2.ListKafkaTransactionsRequest, _kafka_pb2.ListKafkaTransactionsResponse]
     """Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond."""
-
-    AbortKafkaTransaction: grpc.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.AbortKafkaTransactionRequest,
-        weft.v1.kafka_pb2.AbortKafkaTransactionResponse,
-    ]
+    AbortKafkaTransaction: _grpc.UnaryUnaryMultiCallable[_kafka_pb2.AbortKafkaTransactionRequest, _kafka_pb2.AbortKafkaTransactionResponse]
     """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none."""
 
-class KafkaTransactionsAsyncStub:
+@_typing.type_check_only
+class KafkaTransactionsAsyncStub(KafkaTransactionsStub):
     """Administration of the transactions of Kafka producers."""
 
-    ListKafkaTransactions: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.ListKafkaTransactionsRequest,
-        weft.v1.kafka_pb2.ListKafkaTransactionsResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    ListKafkaTransactions: _aio.UnaryUnaryMultiCallable[_kafka_pb2.ListKafkaTransactionsRequest, _kafka_pb2.ListKafkaTransactionsResponse]  # type: ignore[assignment]
     """Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond."""
-
-    AbortKafkaTransaction: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.kafka_pb2.AbortKafkaTransactionRequest,
-        weft.v1.kafka_pb2.AbortKafkaTransactionResponse,
-    ]
+    AbortKafkaTransaction: _aio.UnaryUnaryMultiCallable[_kafka_pb2.AbortKafkaTransactionRequest, _kafka_pb2.AbortKafkaTransactionResponse]  # type: ignore[assignment]
     """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none."""
 
-class KafkaTransactionsServicer(metaclass=abc.ABCMeta):
+class KafkaTransactionsServicer(metaclass=_abc_1.ABCMeta):
     """Administration of the transactions of Kafka producers."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListKafkaTransactions(
         self,
-        request: weft.v1.kafka_pb2.ListKafkaTransactionsRequest,
+        request: _kafka_pb2.ListKafkaTransactionsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.kafka_pb2.ListKafkaTransactionsResponse, collections.abc.Awaitable[weft.v1.kafka_pb2.ListKafkaTransactionsResponse]]:
+    ) -> _typing.Union[_kafka_pb2.ListKafkaTransactionsResponse, _abc.Awaitable[_kafka_pb2.ListKafkaTransactionsResponse]]:
         """Lists the Kafka transactions that are not complete, oldest first. Fails if a coordinator does not respond."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AbortKafkaTransaction(
         self,
-        request: weft.v1.kafka_pb2.AbortKafkaTransactionRequest,
+        request: _kafka_pb2.AbortKafkaTransactionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.kafka_pb2.AbortKafkaTransactionResponse, collections.abc.Awaitable[weft.v1.kafka_pb2.AbortKafkaTransactionResponse]]:
+    ) -> _typing.Union[_kafka_pb2.AbortKafkaTransactionResponse, _abc.Awaitable[_kafka_pb2.AbortKafkaTransactionResponse]]:
         """Aborts the open transaction of a transactional ID. Fails with FAILED_PRECONDITION if there is none."""
 
-def add_KafkaTransactionsServicer_to_server(servicer: KafkaTransactionsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_KafkaTransactionsServicer_to_server(servicer: KafkaTransactionsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

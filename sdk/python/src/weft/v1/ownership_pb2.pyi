@@ -3,28 +3,28 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _SlotState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _SlotStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_SlotState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _SlotStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SlotState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     SLOT_STATE_UNSPECIFIED: _SlotState.ValueType  # 0
     SLOT_STATE_UNASSIGNED: _SlotState.ValueType  # 1
     """The slot has no owner, usually because the service has no healthy instance."""
@@ -46,171 +46,195 @@ SLOT_STATE_RELEASING: SlotState.ValueType  # 3
 """The slot moves when its calls in flight have finished. New calls can wait."""
 SLOT_STATE_REVOKED: SlotState.ValueType  # 4
 """The owner's home node has failed, and the slot moves when that node's lease has expired. New calls wait."""
-global___SlotState = SlotState
+Global___SlotState: _TypeAlias = SlotState  # noqa: Y015
 
-@typing.final
-class DescribeSlotsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeSlotsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name, or one of its gRPC service names."""
-    namespace: builtins.str
-    key: builtins.bytes
+    namespace: _builtins.str
+    key: _builtins.bytes
     """If set, only the slot of this key is returned."""
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        key: builtins.bytes | None = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        key: _builtins.bytes | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_key", b"_key", "key", b"key"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_key", b"_key", "key", b"key", "namespace", b"namespace", "service", b"service"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "key", b"key", "namespace", b"namespace", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
 
-global___DescribeSlotsRequest = DescribeSlotsRequest
+Global___DescribeSlotsRequest: _TypeAlias = DescribeSlotsRequest  # noqa: Y015
 
-@typing.final
-class DescribeSlotsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeSlotsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SLOTS_TOTAL_FIELD_NUMBER: builtins.int
-    SERIAL_FIELD_NUMBER: builtins.int
-    SLOTS_FIELD_NUMBER: builtins.int
-    slots_total: builtins.int
+    SLOTS_TOTAL_FIELD_NUMBER: _builtins.int
+    SERIAL_FIELD_NUMBER: _builtins.int
+    SLOTS_FIELD_NUMBER: _builtins.int
+    slots_total: _builtins.int
     """Number of slots of the service."""
-    serial: builtins.bool
+    serial: _builtins.bool
     """Whether the calls of one key run one at a time."""
-    @property
-    def slots(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SlotOwner]:
+    @_builtins.property
+    def slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotOwner]:
         """Sorted by slot."""
 
     def __init__(
         self,
         *,
-        slots_total: builtins.int = ...,
-        serial: builtins.bool = ...,
-        slots: collections.abc.Iterable[global___SlotOwner] | None = ...,
+        slots_total: _builtins.int = ...,
+        serial: _builtins.bool = ...,
+        slots: _abc.Iterable[Global___SlotOwner] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["serial", b"serial", "slots", b"slots", "slots_total", b"slots_total"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["serial", b"serial", "slots", b"slots", "slots_total", b"slots_total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeSlotsResponse = DescribeSlotsResponse
+Global___DescribeSlotsResponse: _TypeAlias = DescribeSlotsResponse  # noqa: Y015
 
-@typing.final
-class SlotOwner(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SlotOwner(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SLOT_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    INSTANCE_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    slot: builtins.int
-    state: global___SlotState.ValueType
-    instance: builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    slot: _builtins.int
+    state: Global___SlotState.ValueType
+    instance: _builtins.int
     """ID of the owning instance; 0 if the slot is unassigned."""
-    address: builtins.str
+    address: _builtins.str
     """The instance's host:port. Empty if the slot is unassigned or the instance has been deregistered."""
-    epoch: builtins.int
+    epoch: _builtins.int
     """The fencing token of this assignment; 0 if the slot is unassigned."""
     def __init__(
         self,
         *,
-        slot: builtins.int = ...,
-        state: global___SlotState.ValueType = ...,
-        instance: builtins.int = ...,
-        address: builtins.str = ...,
-        epoch: builtins.int = ...,
+        slot: _builtins.int = ...,
+        state: Global___SlotState.ValueType = ...,
+        instance: _builtins.int = ...,
+        address: _builtins.str = ...,
+        epoch: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "epoch", b"epoch", "instance", b"instance", "slot", b"slot", "state", b"state"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "epoch", b"epoch", "instance", b"instance", "slot", b"slot", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SlotOwner = SlotOwner
+Global___SlotOwner: _TypeAlias = SlotOwner  # noqa: Y015
 
-@typing.final
-class WatchSlotsRequest(google.protobuf.message.Message):
+@_typing.final
+class WatchSlotsRequest(_message.Message):
     """Identifies the instance either by its ID or by its service and address."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INSTANCE_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    HEARTBEAT_MS_FIELD_NUMBER: builtins.int
-    instance: builtins.int
-    service: builtins.str
-    namespace: builtins.str
-    address: builtins.str
-    heartbeat_ms: builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
+    instance: _builtins.int
+    service: _builtins.str
+    namespace: _builtins.str
+    address: _builtins.str
+    heartbeat_ms: _builtins.int
     """Interval between heartbeats, in milliseconds: 100 to 60,000. The node sends one whenever it has sent nothing for
     this long. 0, the default, disables them.
     """
     def __init__(
         self,
         *,
-        instance: builtins.int = ...,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        address: builtins.str = ...,
-        heartbeat_ms: builtins.int = ...,
+        instance: _builtins.int = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        address: _builtins.str = ...,
+        heartbeat_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "heartbeat_ms", b"heartbeat_ms", "instance", b"instance", "namespace", b"namespace", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "heartbeat_ms", b"heartbeat_ms", "instance", b"instance", "namespace", b"namespace", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchSlotsRequest = WatchSlotsRequest
+Global___WatchSlotsRequest: _TypeAlias = WatchSlotsRequest  # noqa: Y015
 
-@typing.final
-class SlotsUpdate(google.protobuf.message.Message):
+@_typing.final
+class SlotsUpdate(_message.Message):
     """A change of an instance's slots. Apply `lost` before `gained`: a slot that stays with the instance under a new epoch
     is in both, because another instance may have owned it in between.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SLOTS_TOTAL_FIELD_NUMBER: builtins.int
-    GAINED_FIELD_NUMBER: builtins.int
-    LOST_FIELD_NUMBER: builtins.int
-    HEARTBEAT_FIELD_NUMBER: builtins.int
-    slots_total: builtins.int
+    SLOTS_TOTAL_FIELD_NUMBER: _builtins.int
+    GAINED_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_FIELD_NUMBER: _builtins.int
+    slots_total: _builtins.int
     """Number of slots of the service; 0 while it has none."""
-    heartbeat: builtins.bool
+    heartbeat: _builtins.bool
     """True in a heartbeat, which has no other fields."""
-    @property
-    def gained(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SlotEpoch]:
+    @_builtins.property
+    def gained(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotEpoch]:
         """In the first update of a stream, all slots of the instance."""
 
-    @property
-    def lost(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SlotEpoch]:
+    @_builtins.property
+    def lost(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotEpoch]:
         """With the epochs under which the instance owned them."""
 
     def __init__(
         self,
         *,
-        slots_total: builtins.int = ...,
-        gained: collections.abc.Iterable[global___SlotEpoch] | None = ...,
-        lost: collections.abc.Iterable[global___SlotEpoch] | None = ...,
-        heartbeat: builtins.bool = ...,
+        slots_total: _builtins.int = ...,
+        gained: _abc.Iterable[Global___SlotEpoch] | None = ...,
+        lost: _abc.Iterable[Global___SlotEpoch] | None = ...,
+        heartbeat: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["gained", b"gained", "heartbeat", b"heartbeat", "lost", b"lost", "slots_total", b"slots_total"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gained", b"gained", "heartbeat", b"heartbeat", "lost", b"lost", "slots_total", b"slots_total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SlotsUpdate = SlotsUpdate
+Global___SlotsUpdate: _TypeAlias = SlotsUpdate  # noqa: Y015
 
-@typing.final
-class SlotEpoch(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SlotEpoch(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SLOT_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    slot: builtins.int
-    epoch: builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    slot: _builtins.int
+    epoch: _builtins.int
     def __init__(
         self,
         *,
-        slot: builtins.int = ...,
-        epoch: builtins.int = ...,
+        slot: _builtins.int = ...,
+        epoch: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "slot", b"slot"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SlotEpoch = SlotEpoch
+Global___SlotEpoch: _TypeAlias = SlotEpoch  # noqa: Y015

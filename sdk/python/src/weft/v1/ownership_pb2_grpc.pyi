@@ -3,19 +3,28 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.ownership_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import ownership_pb2 as _ownership_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class OwnershipStub:
     """Key ownership of services with BALANCE_OWNED. Any node can serve these requests.
@@ -25,23 +34,20 @@ class OwnershipStub:
     `weft-epoch`.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    DescribeSlots: grpc.UnaryUnaryMultiCallable[
-        weft.v1.ownership_pb2.DescribeSlotsRequest,
-        weft.v1.ownership_pb2.DescribeSlotsResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> OwnershipAsyncStub: ...
+    DescribeSlots: _grpc.UnaryUnaryMultiCallable[_ownership_pb2.DescribeSlotsRequest, _ownership_pb2.DescribeSlotsResponse]
     """Returns the owner of each slot. Fails with FAILED_PRECONDITION if the service does not use BALANCE_OWNED."""
-
-    WatchSlots: grpc.UnaryStreamMultiCallable[
-        weft.v1.ownership_pb2.WatchSlotsRequest,
-        weft.v1.ownership_pb2.SlotsUpdate,
-    ]
+    WatchSlots: _grpc.UnaryStreamMultiCallable[_ownership_pb2.WatchSlotsRequest, _ownership_pb2.SlotsUpdate]
     """Streams the slots of one instance: its current slots at once, and then each change. An update can arrive after the
     first call with its epoch, so fence with the epoch of the call. The stream ends after the instance is deregistered
     and has lost its slots. Fails with NOT_FOUND if the instance does not exist.
     """
 
-class OwnershipAsyncStub:
+@_typing.type_check_only
+class OwnershipAsyncStub(OwnershipStub):
     """Key ownership of services with BALANCE_OWNED. Any node can serve these requests.
 
     A key belongs to the slot `XXH3-64(key) % slots`, and a slot has at most one owning instance. Each assignment of a
@@ -49,22 +55,16 @@ class OwnershipAsyncStub:
     `weft-epoch`.
     """
 
-    DescribeSlots: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.ownership_pb2.DescribeSlotsRequest,
-        weft.v1.ownership_pb2.DescribeSlotsResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    DescribeSlots: _aio.UnaryUnaryMultiCallable[_ownership_pb2.DescribeSlotsRequest, _ownership_pb2.DescribeSlotsResponse]  # type: ignore[assignment]
     """Returns the owner of each slot. Fails with FAILED_PRECONDITION if the service does not use BALANCE_OWNED."""
-
-    WatchSlots: grpc.aio.UnaryStreamMultiCallable[
-        weft.v1.ownership_pb2.WatchSlotsRequest,
-        weft.v1.ownership_pb2.SlotsUpdate,
-    ]
+    WatchSlots: _aio.UnaryStreamMultiCallable[_ownership_pb2.WatchSlotsRequest, _ownership_pb2.SlotsUpdate]  # type: ignore[assignment]
     """Streams the slots of one instance: its current slots at once, and then each change. An update can arrive after the
     first call with its epoch, so fence with the epoch of the call. The stream ends after the instance is deregistered
     and has lost its slots. Fails with NOT_FOUND if the instance does not exist.
     """
 
-class OwnershipServicer(metaclass=abc.ABCMeta):
+class OwnershipServicer(metaclass=_abc_1.ABCMeta):
     """Key ownership of services with BALANCE_OWNED. Any node can serve these requests.
 
     A key belongs to the slot `XXH3-64(key) % slots`, and a slot has at most one owning instance. Each assignment of a
@@ -72,23 +72,23 @@ class OwnershipServicer(metaclass=abc.ABCMeta):
     `weft-epoch`.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeSlots(
         self,
-        request: weft.v1.ownership_pb2.DescribeSlotsRequest,
+        request: _ownership_pb2.DescribeSlotsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.ownership_pb2.DescribeSlotsResponse, collections.abc.Awaitable[weft.v1.ownership_pb2.DescribeSlotsResponse]]:
+    ) -> _typing.Union[_ownership_pb2.DescribeSlotsResponse, _abc.Awaitable[_ownership_pb2.DescribeSlotsResponse]]:
         """Returns the owner of each slot. Fails with FAILED_PRECONDITION if the service does not use BALANCE_OWNED."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def WatchSlots(
         self,
-        request: weft.v1.ownership_pb2.WatchSlotsRequest,
+        request: _ownership_pb2.WatchSlotsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[weft.v1.ownership_pb2.SlotsUpdate], collections.abc.AsyncIterator[weft.v1.ownership_pb2.SlotsUpdate]]:
+    ) -> _typing.Union[_abc.Iterator[_ownership_pb2.SlotsUpdate], _abc.AsyncIterator[_ownership_pb2.SlotsUpdate]]:
         """Streams the slots of one instance: its current slots at once, and then each change. An update can arrive after the
         first call with its epoch, so fence with the epoch of the call. The stream ends after the instance is deregistered
         and has lost its slots. Fails with NOT_FOUND if the instance does not exist.
         """
 
-def add_OwnershipServicer_to_server(servicer: OwnershipServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_OwnershipServicer_to_server(servicer: OwnershipServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,99 +3,105 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.message
-import typing
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+import builtins as _builtins
+import sys
+import typing as _typing
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
+else:
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-@typing.final
-class Policy(google.protobuf.message.Message):
+DESCRIPTOR: _descriptor.FileDescriptor
+
+@_typing.final
+class Policy(_message.Message):
     """Call settings of a service, or of some of its methods.
 
     For each section, the most specific policy that matches a call and sets the section applies. Limits add up instead:
     a call must pass the `concurrency` and `rate_limits` of every policy that matches it.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    METHOD_FIELD_NUMBER: builtins.int
-    OUTLIER_DETECTION_FIELD_NUMBER: builtins.int
-    RETRY_FIELD_NUMBER: builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    CONCURRENCY_FIELD_NUMBER: builtins.int
-    CIRCUIT_BREAKER_FIELD_NUMBER: builtins.int
-    RATE_LIMITS_FIELD_NUMBER: builtins.int
-    SPLIT_FIELD_NUMBER: builtins.int
-    SPLIT_FALLBACK_FIELD_NUMBER: builtins.int
-    HEADER_ROUTES_FIELD_NUMBER: builtins.int
-    MIRROR_FIELD_NUMBER: builtins.int
-    FAULT_FIELD_NUMBER: builtins.int
-    ZONE_PREFERENCE_FIELD_NUMBER: builtins.int
-    OWNERSHIP_FIELD_NUMBER: builtins.int
-    DURABLE_FIELD_NUMBER: builtins.int
-    ALIASES_FIELD_NUMBER: builtins.int
-    PUBLIC_FIELD_NUMBER: builtins.int
-    EXTERNAL_FIELD_NUMBER: builtins.int
-    method: builtins.str
+    METHOD_FIELD_NUMBER: _builtins.int
+    OUTLIER_DETECTION_FIELD_NUMBER: _builtins.int
+    RETRY_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    CONCURRENCY_FIELD_NUMBER: _builtins.int
+    CIRCUIT_BREAKER_FIELD_NUMBER: _builtins.int
+    RATE_LIMITS_FIELD_NUMBER: _builtins.int
+    SPLIT_FIELD_NUMBER: _builtins.int
+    SPLIT_FALLBACK_FIELD_NUMBER: _builtins.int
+    HEADER_ROUTES_FIELD_NUMBER: _builtins.int
+    MIRROR_FIELD_NUMBER: _builtins.int
+    FAULT_FIELD_NUMBER: _builtins.int
+    ZONE_PREFERENCE_FIELD_NUMBER: _builtins.int
+    OWNERSHIP_FIELD_NUMBER: _builtins.int
+    DURABLE_FIELD_NUMBER: _builtins.int
+    ALIASES_FIELD_NUMBER: _builtins.int
+    PUBLIC_FIELD_NUMBER: _builtins.int
+    EXTERNAL_FIELD_NUMBER: _builtins.int
+    method: _builtins.str
     """The calls that the policy applies to. Empty for the whole service. For gRPC and Thrift, a method name such as
     "Get" or "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "POST /cart".
     """
-    timeout_ms: builtins.int
+    timeout_ms: _builtins.int
     """Timeout for calls whose client sets no deadline, in milliseconds. Only with `method`; it overrides the service's
     `timeout_ms`.
     """
-    split_fallback: builtins.bool
+    split_fallback: _builtins.bool
     """Whether the other subsets of `split` also take the calls of a subset whose instances are ejected, and its retries.
     If absent, it is set to true for a new or changed split. A stored split without it has no fallback.
     """
-    public: builtins.bool
+    public: _builtins.bool
     """HTTP services only: whether anyone may make these calls, also through the public listener. Setting it requires a
     cluster administrator.
     """
-    external: builtins.bool
+    external: _builtins.bool
     """Whole service only: whether it belongs to a third party, which must not receive its callers' principals and
     addresses.
     """
-    @property
-    def outlier_detection(self) -> global___OutlierDetection:
+    @_builtins.property
+    def outlier_detection(self) -> Global___OutlierDetection:
         """Whole service only. If absent, outlier detection is enabled with its defaults."""
 
-    @property
-    def retry(self) -> global___RetryPolicy: ...
-    @property
-    def concurrency(self) -> global___ConcurrencyLimit: ...
-    @property
-    def circuit_breaker(self) -> global___CircuitBreaker: ...
-    @property
-    def rate_limits(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RateLimit]: ...
-    @property
-    def split(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SplitTarget]:
+    @_builtins.property
+    def retry(self) -> Global___RetryPolicy: ...
+    @_builtins.property
+    def concurrency(self) -> Global___ConcurrencyLimit: ...
+    @_builtins.property
+    def circuit_breaker(self) -> Global___CircuitBreaker: ...
+    @_builtins.property
+    def rate_limits(self) -> _containers.RepeatedCompositeFieldContainer[Global___RateLimit]: ...
+    @_builtins.property
+    def split(self) -> _containers.RepeatedCompositeFieldContainer[Global___SplitTarget]:
         """Shares of the calls by subset. The percentages must add up to 100. Calls with the same key go to the same subset.
         While a subset has no reachable instance, the others take its share.
         """
 
-    @property
-    def header_routes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___HeaderRoute]:
+    @_builtins.property
+    def header_routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___HeaderRoute]:
         """Checked in order before `split`; the first match applies."""
 
-    @property
-    def mirror(self) -> global___Mirror: ...
-    @property
-    def fault(self) -> global___FaultInjection: ...
-    @property
-    def zone_preference(self) -> global___ZonePreference: ...
-    @property
-    def ownership(self) -> global___KeyOwnership:
+    @_builtins.property
+    def mirror(self) -> Global___Mirror: ...
+    @_builtins.property
+    def fault(self) -> Global___FaultInjection: ...
+    @_builtins.property
+    def zone_preference(self) -> Global___ZonePreference: ...
+    @_builtins.property
+    def ownership(self) -> Global___KeyOwnership:
         """Whole service only, with BALANCE_OWNED."""
 
-    @property
-    def durable(self) -> global___DurableCalls: ...
-    @property
-    def aliases(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def durable(self) -> Global___DurableCalls: ...
+    @_builtins.property
+    def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Whole service only: up to 32 addresses that applications dial to reach it, as host:port in lower case. Setting them
         requires the admin permission for the service.
         """
@@ -103,87 +109,95 @@ class Policy(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        method: builtins.str = ...,
-        outlier_detection: global___OutlierDetection | None = ...,
-        retry: global___RetryPolicy | None = ...,
-        timeout_ms: builtins.int = ...,
-        concurrency: global___ConcurrencyLimit | None = ...,
-        circuit_breaker: global___CircuitBreaker | None = ...,
-        rate_limits: collections.abc.Iterable[global___RateLimit] | None = ...,
-        split: collections.abc.Iterable[global___SplitTarget] | None = ...,
-        split_fallback: builtins.bool | None = ...,
-        header_routes: collections.abc.Iterable[global___HeaderRoute] | None = ...,
-        mirror: global___Mirror | None = ...,
-        fault: global___FaultInjection | None = ...,
-        zone_preference: global___ZonePreference | None = ...,
-        ownership: global___KeyOwnership | None = ...,
-        durable: global___DurableCalls | None = ...,
-        aliases: collections.abc.Iterable[builtins.str] | None = ...,
-        public: builtins.bool = ...,
-        external: builtins.bool = ...,
+        method: _builtins.str = ...,
+        outlier_detection: Global___OutlierDetection | None = ...,
+        retry: Global___RetryPolicy | None = ...,
+        timeout_ms: _builtins.int = ...,
+        concurrency: Global___ConcurrencyLimit | None = ...,
+        circuit_breaker: Global___CircuitBreaker | None = ...,
+        rate_limits: _abc.Iterable[Global___RateLimit] | None = ...,
+        split: _abc.Iterable[Global___SplitTarget] | None = ...,
+        split_fallback: _builtins.bool | None = ...,
+        header_routes: _abc.Iterable[Global___HeaderRoute] | None = ...,
+        mirror: Global___Mirror | None = ...,
+        fault: Global___FaultInjection | None = ...,
+        zone_preference: Global___ZonePreference | None = ...,
+        ownership: Global___KeyOwnership | None = ...,
+        durable: Global___DurableCalls | None = ...,
+        aliases: _abc.Iterable[_builtins.str] | None = ...,
+        public: _builtins.bool = ...,
+        external: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "fault", b"fault", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "retry", b"retry", "split_fallback", b"split_fallback", "zone_preference", b"zone_preference"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "aliases", b"aliases", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "external", b"external", "fault", b"fault", "header_routes", b"header_routes", "method", b"method", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "public", b"public", "rate_limits", b"rate_limits", "retry", b"retry", "split", b"split", "split_fallback", b"split_fallback", "timeout_ms", b"timeout_ms", "zone_preference", b"zone_preference"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_split_fallback", b"_split_fallback"]) -> typing.Literal["split_fallback"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "fault", b"fault", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "retry", b"retry", "split_fallback", b"split_fallback", "zone_preference", b"zone_preference"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_split_fallback", b"_split_fallback", "aliases", b"aliases", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "external", b"external", "fault", b"fault", "header_routes", b"header_routes", "method", b"method", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "public", b"public", "rate_limits", b"rate_limits", "retry", b"retry", "split", b"split", "split_fallback", b"split_fallback", "timeout_ms", b"timeout_ms", "zone_preference", b"zone_preference"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__split_fallback: _TypeAlias = _typing.Literal["split_fallback"]  # noqa: Y015
+    _WhichOneofArgType__split_fallback: _TypeAlias = _typing.Literal["_split_fallback", b"_split_fallback"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__split_fallback) -> _WhichOneofReturnType__split_fallback | None: ...
 
-global___Policy = Policy
+Global___Policy: _TypeAlias = Policy  # noqa: Y015
 
-@typing.final
-class OutlierDetection(google.protobuf.message.Message):
+@_typing.final
+class OutlierDetection(_message.Message):
     """Ejects failing instances from load balancing. Each node decides from the calls of its own clients."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DISABLED_FIELD_NUMBER: builtins.int
-    CONSECUTIVE_FAILURES_FIELD_NUMBER: builtins.int
-    EJECTION_MS_FIELD_NUMBER: builtins.int
-    EJECTION_MS_MAX_FIELD_NUMBER: builtins.int
-    EJECTED_PERCENT_MAX_FIELD_NUMBER: builtins.int
-    disabled: builtins.bool
-    consecutive_failures: builtins.int
+    DISABLED_FIELD_NUMBER: _builtins.int
+    CONSECUTIVE_FAILURES_FIELD_NUMBER: _builtins.int
+    EJECTION_MS_FIELD_NUMBER: _builtins.int
+    EJECTION_MS_MAX_FIELD_NUMBER: _builtins.int
+    EJECTED_PERCENT_MAX_FIELD_NUMBER: _builtins.int
+    disabled: _builtins.bool
+    consecutive_failures: _builtins.int
     """Number of consecutive failures that eject an instance. 0 selects the default, 5."""
-    ejection_ms: builtins.int
+    ejection_ms: _builtins.int
     """Duration of the first ejection in milliseconds; it doubles with each further one. 0 selects the default, 1,000."""
-    ejection_ms_max: builtins.int
+    ejection_ms_max: _builtins.int
     """Maximum duration of an ejection in milliseconds. 0 selects the default, 60,000."""
-    ejected_percent_max: builtins.int
+    ejected_percent_max: _builtins.int
     """Maximum percentage of the instances that are ejected at once. 0 selects the default, 50."""
     def __init__(
         self,
         *,
-        disabled: builtins.bool = ...,
-        consecutive_failures: builtins.int = ...,
-        ejection_ms: builtins.int = ...,
-        ejection_ms_max: builtins.int = ...,
-        ejected_percent_max: builtins.int = ...,
+        disabled: _builtins.bool = ...,
+        consecutive_failures: _builtins.int = ...,
+        ejection_ms: _builtins.int = ...,
+        ejection_ms_max: _builtins.int = ...,
+        ejected_percent_max: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["consecutive_failures", b"consecutive_failures", "disabled", b"disabled", "ejected_percent_max", b"ejected_percent_max", "ejection_ms", b"ejection_ms", "ejection_ms_max", b"ejection_ms_max"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consecutive_failures", b"consecutive_failures", "disabled", b"disabled", "ejected_percent_max", b"ejected_percent_max", "ejection_ms", b"ejection_ms", "ejection_ms_max", b"ejection_ms_max"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OutlierDetection = OutlierDetection
+Global___OutlierDetection: _TypeAlias = OutlierDetection  # noqa: Y015
 
-@typing.final
-class RetryPolicy(google.protobuf.message.Message):
+@_typing.final
+class RetryPolicy(_message.Message):
     """Retries of idempotent calls at another instance. Idempotent calls are retried with the defaults if this is absent."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ATTEMPTS_MAX_FIELD_NUMBER: builtins.int
-    STATUSES_FIELD_NUMBER: builtins.int
-    ATTEMPT_TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    BACKOFF_MS_FIELD_NUMBER: builtins.int
-    HEDGE_AFTER_MS_FIELD_NUMBER: builtins.int
-    attempts_max: builtins.int
+    ATTEMPTS_MAX_FIELD_NUMBER: _builtins.int
+    STATUSES_FIELD_NUMBER: _builtins.int
+    ATTEMPT_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    BACKOFF_MS_FIELD_NUMBER: _builtins.int
+    HEDGE_AFTER_MS_FIELD_NUMBER: _builtins.int
+    attempts_max: _builtins.int
     """Maximum number of attempts, including the first. 0 selects the node's `calls.attempts_max`."""
-    attempt_timeout_ms: builtins.int
+    attempt_timeout_ms: _builtins.int
     """Timeout of one attempt until its response begins, in milliseconds. 0 means none."""
-    backoff_ms: builtins.int
+    backoff_ms: _builtins.int
     """Delay before the first retry in milliseconds; it doubles with each further one, with jitter. 0 selects the default,
     25.
     """
-    hedge_after_ms: builtins.int
+    hedge_after_ms: _builtins.int
     """Starts a second attempt if the first has not responded after this many milliseconds. 0 disables hedging."""
-    @property
-    def statuses(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def statuses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Statuses that are retried: gRPC status names such as "UNAVAILABLE", HTTP statuses such as "503" or "5xx", or the
         Thrift exception type "INTERNAL_ERROR". If empty, all statuses that count as a failure of the instance.
         """
@@ -191,328 +205,373 @@ class RetryPolicy(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        attempts_max: builtins.int = ...,
-        statuses: collections.abc.Iterable[builtins.str] | None = ...,
-        attempt_timeout_ms: builtins.int = ...,
-        backoff_ms: builtins.int = ...,
-        hedge_after_ms: builtins.int = ...,
+        attempts_max: _builtins.int = ...,
+        statuses: _abc.Iterable[_builtins.str] | None = ...,
+        attempt_timeout_ms: _builtins.int = ...,
+        backoff_ms: _builtins.int = ...,
+        hedge_after_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["attempt_timeout_ms", b"attempt_timeout_ms", "attempts_max", b"attempts_max", "backoff_ms", b"backoff_ms", "hedge_after_ms", b"hedge_after_ms", "statuses", b"statuses"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt_timeout_ms", b"attempt_timeout_ms", "attempts_max", b"attempts_max", "backoff_ms", b"backoff_ms", "hedge_after_ms", b"hedge_after_ms", "statuses", b"statuses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RetryPolicy = RetryPolicy
+Global___RetryPolicy: _TypeAlias = RetryPolicy  # noqa: Y015
 
-@typing.final
-class ConcurrencyLimit(google.protobuf.message.Message):
+@_typing.final
+class ConcurrencyLimit(_message.Message):
     """Limits the calls in flight. Both limits apply per node, to the calls of that node's own clients and handlers: three
     nodes admit up to three times `concurrent_max`. Calls over both limits are rejected with OVERLOADED.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CONCURRENT_MAX_FIELD_NUMBER: builtins.int
-    PENDING_MAX_FIELD_NUMBER: builtins.int
-    concurrent_max: builtins.int
+    CONCURRENT_MAX_FIELD_NUMBER: _builtins.int
+    PENDING_MAX_FIELD_NUMBER: _builtins.int
+    concurrent_max: _builtins.int
     """Maximum number of calls in flight."""
-    pending_max: builtins.int
+    pending_max: _builtins.int
     """Maximum number of calls that wait because `concurrent_max` is reached, each for up to `calls.room_timeout`. With 0,
     no call waits.
     """
     def __init__(
         self,
         *,
-        concurrent_max: builtins.int = ...,
-        pending_max: builtins.int = ...,
+        concurrent_max: _builtins.int = ...,
+        pending_max: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["concurrent_max", b"concurrent_max", "pending_max", b"pending_max"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["concurrent_max", b"concurrent_max", "pending_max", b"pending_max"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ConcurrencyLimit = ConcurrencyLimit
+Global___ConcurrencyLimit: _TypeAlias = ConcurrencyLimit  # noqa: Y015
 
-@typing.final
-class CircuitBreaker(google.protobuf.message.Message):
+@_typing.final
+class CircuitBreaker(_message.Message):
     """Rejects calls immediately with UNREACHABLE while too many of them fail, and probes for recovery. Each node decides
     from the calls of its own clients. If the failures come from one caller, key or subset, only its calls are rejected.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FAILURE_PERCENT_FIELD_NUMBER: builtins.int
-    CALLS_MIN_FIELD_NUMBER: builtins.int
-    OPEN_MS_FIELD_NUMBER: builtins.int
-    failure_percent: builtins.int
+    FAILURE_PERCENT_FIELD_NUMBER: _builtins.int
+    CALLS_MIN_FIELD_NUMBER: _builtins.int
+    OPEN_MS_FIELD_NUMBER: _builtins.int
+    failure_percent: _builtins.int
     """Percentage of failed calls that opens the circuit. 0 selects the default, 50."""
-    calls_min: builtins.int
+    calls_min: _builtins.int
     """Minimum number of calls in the last 10 seconds before the circuit can open. 0 selects the default, 20."""
-    open_ms: builtins.int
+    open_ms: _builtins.int
     """Time until an open circuit admits a probe call, in milliseconds. 0 selects the default, 5,000."""
     def __init__(
         self,
         *,
-        failure_percent: builtins.int = ...,
-        calls_min: builtins.int = ...,
-        open_ms: builtins.int = ...,
+        failure_percent: _builtins.int = ...,
+        calls_min: _builtins.int = ...,
+        open_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["calls_min", b"calls_min", "failure_percent", b"failure_percent", "open_ms", b"open_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls_min", b"calls_min", "failure_percent", b"failure_percent", "open_ms", b"open_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CircuitBreaker = CircuitBreaker
+Global___CircuitBreaker: _TypeAlias = CircuitBreaker  # noqa: Y015
 
-@typing.final
-class RateLimit(google.protobuf.message.Message):
+@_typing.final
+class RateLimit(_message.Message):
     """A cluster-wide rate limit. Calls over the limit are rejected with OVERLOADED."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CALLS_PER_SECOND_FIELD_NUMBER: builtins.int
-    CALLER_FIELD_NUMBER: builtins.int
-    calls_per_second: builtins.int
-    caller: builtins.str
+    CALLS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    CALLER_FIELD_NUMBER: _builtins.int
+    calls_per_second: _builtins.int
+    caller: _builtins.str
     """Empty for one limit that all callers share, a principal for that caller's limit, or "*" for a separate limit for
     each caller that has none of its own.
     """
     def __init__(
         self,
         *,
-        calls_per_second: builtins.int = ...,
-        caller: builtins.str = ...,
+        calls_per_second: _builtins.int = ...,
+        caller: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caller", b"caller", "calls_per_second", b"calls_per_second"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller", "calls_per_second", b"calls_per_second"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RateLimit = RateLimit
+Global___RateLimit: _TypeAlias = RateLimit  # noqa: Y015
 
-@typing.final
-class Subset(google.protobuf.message.Message):
+@_typing.final
+class Subset(_message.Message):
     """The instances whose metadata contains all of these entries."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class MetadataEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    METADATA_FIELD_NUMBER: builtins.int
-    @property
-    def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]: ...
+    METADATA_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
         self,
         *,
-        metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["metadata", b"metadata"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["metadata", b"metadata"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Subset = Subset
+Global___Subset: _TypeAlias = Subset  # noqa: Y015
 
-@typing.final
-class SplitTarget(google.protobuf.message.Message):
+@_typing.final
+class SplitTarget(_message.Message):
     """One subset's share of a traffic split."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUBSET_FIELD_NUMBER: builtins.int
-    PERCENT_FIELD_NUMBER: builtins.int
-    percent: builtins.int
-    @property
-    def subset(self) -> global___Subset: ...
+    SUBSET_FIELD_NUMBER: _builtins.int
+    PERCENT_FIELD_NUMBER: _builtins.int
+    percent: _builtins.int
+    @_builtins.property
+    def subset(self) -> Global___Subset: ...
     def __init__(
         self,
         *,
-        subset: global___Subset | None = ...,
-        percent: builtins.int = ...,
+        subset: Global___Subset | None = ...,
+        percent: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["subset", b"subset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["percent", b"percent", "subset", b"subset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["subset", b"subset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["percent", b"percent", "subset", b"subset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SplitTarget = SplitTarget
+Global___SplitTarget: _TypeAlias = SplitTarget  # noqa: Y015
 
-@typing.final
-class HeaderRoute(google.protobuf.message.Message):
+@_typing.final
+class HeaderRoute(_message.Message):
     """Sends calls with a header to a subset. They fail with NO_INSTANCE while the subset has no healthy instance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    HEADER_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    SUBSET_FIELD_NUMBER: builtins.int
-    header: builtins.str
+    HEADER_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    SUBSET_FIELD_NUMBER: _builtins.int
+    header: _builtins.str
     """The header name, in lower case."""
-    value: builtins.str
+    value: _builtins.str
     """The exact value, or empty to match any value. It can be any value of a repeated header, or any element of a
     comma-separated list. For the header "cookie", it selects one cookie: "NAME=VALUE", or "NAME" for any value.
     """
-    @property
-    def subset(self) -> global___Subset: ...
+    @_builtins.property
+    def subset(self) -> Global___Subset: ...
     def __init__(
         self,
         *,
-        header: builtins.str = ...,
-        value: builtins.str = ...,
-        subset: global___Subset | None = ...,
+        header: _builtins.str = ...,
+        value: _builtins.str = ...,
+        subset: Global___Subset | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["subset", b"subset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["header", b"header", "subset", b"subset", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["subset", b"subset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "subset", b"subset", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___HeaderRoute = HeaderRoute
+Global___HeaderRoute: _TypeAlias = HeaderRoute  # noqa: Y015
 
-@typing.final
-class Mirror(google.protobuf.message.Message):
+@_typing.final
+class Mirror(_message.Message):
     """Sends copies of idempotent calls to a subset, with the header `weft-mirror: true`, and discards the responses. The
     subset receives no other calls, unless a split or a header route selects only its instances.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUBSET_FIELD_NUMBER: builtins.int
-    PERCENT_FIELD_NUMBER: builtins.int
-    percent: builtins.int
+    SUBSET_FIELD_NUMBER: _builtins.int
+    PERCENT_FIELD_NUMBER: _builtins.int
+    percent: _builtins.int
     """Percentage of the calls that are copied: 1 to 100."""
-    @property
-    def subset(self) -> global___Subset: ...
+    @_builtins.property
+    def subset(self) -> Global___Subset: ...
     def __init__(
         self,
         *,
-        subset: global___Subset | None = ...,
-        percent: builtins.int = ...,
+        subset: Global___Subset | None = ...,
+        percent: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["subset", b"subset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["percent", b"percent", "subset", b"subset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["subset", b"subset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["percent", b"percent", "subset", b"subset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Mirror = Mirror
+Global___Mirror: _TypeAlias = Mirror  # noqa: Y015
 
-@typing.final
-class FaultInjection(google.protobuf.message.Message):
+@_typing.final
+class FaultInjection(_message.Message):
     """Delays or aborts calls, to test their clients."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELAY_MS_FIELD_NUMBER: builtins.int
-    DELAY_PERCENT_FIELD_NUMBER: builtins.int
-    ABORT_PERCENT_FIELD_NUMBER: builtins.int
-    EXPIRES_MS_FIELD_NUMBER: builtins.int
-    delay_ms: builtins.int
+    DELAY_MS_FIELD_NUMBER: _builtins.int
+    DELAY_PERCENT_FIELD_NUMBER: _builtins.int
+    ABORT_PERCENT_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    delay_ms: _builtins.int
     """The delay in milliseconds."""
-    delay_percent: builtins.int
+    delay_percent: _builtins.int
     """Percentage of the calls that are delayed."""
-    abort_percent: builtins.int
+    abort_percent: _builtins.int
     """Percentage of the calls that fail with UNREACHABLE without reaching an instance."""
-    expires_ms: builtins.int
+    expires_ms: _builtins.int
     """When the injection ends, as Unix time in milliseconds. Required, and at most 7 days ahead."""
     def __init__(
         self,
         *,
-        delay_ms: builtins.int = ...,
-        delay_percent: builtins.int = ...,
-        abort_percent: builtins.int = ...,
-        expires_ms: builtins.int = ...,
+        delay_ms: _builtins.int = ...,
+        delay_percent: _builtins.int = ...,
+        abort_percent: _builtins.int = ...,
+        expires_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["abort_percent", b"abort_percent", "delay_ms", b"delay_ms", "delay_percent", b"delay_percent", "expires_ms", b"expires_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_percent", b"abort_percent", "delay_ms", b"delay_ms", "delay_percent", b"delay_percent", "expires_ms", b"expires_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FaultInjection = FaultInjection
+Global___FaultInjection: _TypeAlias = FaultInjection  # noqa: Y015
 
-@typing.final
-class ZonePreference(google.protobuf.message.Message):
+@_typing.final
+class ZonePreference(_message.Message):
     """Prefers instances in the zone of the node that the client is connected to."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    AVAILABLE_PERCENT_MIN_FIELD_NUMBER: builtins.int
-    available_percent_min: builtins.int
+    AVAILABLE_PERCENT_MIN_FIELD_NUMBER: _builtins.int
+    available_percent_min: _builtins.int
     """Calls spill over to other zones if less than this percentage of the zone's instances is available. 0 selects the
     default, 70.
     """
     def __init__(
         self,
         *,
-        available_percent_min: builtins.int = ...,
+        available_percent_min: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["available_percent_min", b"available_percent_min"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["available_percent_min", b"available_percent_min"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ZonePreference = ZonePreference
+Global___ZonePreference: _TypeAlias = ZonePreference  # noqa: Y015
 
-@typing.final
-class KeyOwnership(google.protobuf.message.Message):
+@_typing.final
+class KeyOwnership(_message.Message):
     """Settings of a service with BALANCE_OWNED."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERIAL_FIELD_NUMBER: builtins.int
-    SLOTS_FIELD_NUMBER: builtins.int
-    DRAIN_TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    serial: builtins.bool
+    SERIAL_FIELD_NUMBER: _builtins.int
+    SLOTS_FIELD_NUMBER: _builtins.int
+    DRAIN_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    serial: _builtins.bool
     """Runs the calls and handler deliveries of one key one at a time."""
-    slots: builtins.int
+    slots: _builtins.int
     """Number of slots that keys are hashed to. 0 selects the default, 256."""
-    drain_timeout_ms: builtins.int
+    drain_timeout_ms: _builtins.int
     """How long a call may keep running while its slot is moving, in milliseconds: at most one hour. 0 selects the default,
     10,000.
     """
     def __init__(
         self,
         *,
-        serial: builtins.bool = ...,
-        slots: builtins.int = ...,
-        drain_timeout_ms: builtins.int = ...,
+        serial: _builtins.bool = ...,
+        slots: _builtins.int = ...,
+        drain_timeout_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["drain_timeout_ms", b"drain_timeout_ms", "serial", b"serial", "slots", b"slots"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["drain_timeout_ms", b"drain_timeout_ms", "serial", b"serial", "slots", b"slots"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeyOwnership = KeyOwnership
+Global___KeyOwnership: _TypeAlias = KeyOwnership  # noqa: Y015
 
-@typing.final
-class DurableCalls(google.protobuf.message.Message):
+@_typing.final
+class DurableCalls(_message.Message):
     """Enables idempotency keys and queued calls. A unary call with an `Idempotency-Key` header starts at most once per key
     within the window, and its retries get the stored response. Calls are queued by `Calls.SubmitCall`, or by the HTTP
     header `Prefer: respond-async`.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    IDEMPOTENCY_WINDOW_MS_FIELD_NUMBER: builtins.int
-    QUEUE_TTL_MS_FIELD_NUMBER: builtins.int
-    QUEUE_DISABLED_FIELD_NUMBER: builtins.int
-    KEYS_MAX_FIELD_NUMBER: builtins.int
-    CALLER_HEADERS_FIELD_NUMBER: builtins.int
-    CALLER_COOKIE_FIELD_NUMBER: builtins.int
-    CALLER_CLAIM_FIELD_NUMBER: builtins.int
-    NOT_RUN_STATUSES_FIELD_NUMBER: builtins.int
-    idempotency_window_ms: builtins.int
+    IDEMPOTENCY_WINDOW_MS_FIELD_NUMBER: _builtins.int
+    QUEUE_TTL_MS_FIELD_NUMBER: _builtins.int
+    QUEUE_DISABLED_FIELD_NUMBER: _builtins.int
+    KEYS_MAX_FIELD_NUMBER: _builtins.int
+    CALLER_HEADERS_FIELD_NUMBER: _builtins.int
+    CALLER_COOKIE_FIELD_NUMBER: _builtins.int
+    CALLER_CLAIM_FIELD_NUMBER: _builtins.int
+    NOT_RUN_STATUSES_FIELD_NUMBER: _builtins.int
+    idempotency_window_ms: _builtins.int
     """How long a key and its response are kept after the call has ended, in milliseconds: 1,000 to 2,592,000,000 (30
     days). Required.
     """
-    queue_ttl_ms: builtins.int
+    queue_ttl_ms: _builtins.int
     """How long a queued call may wait before it expires, in milliseconds: 1,000 to 2,592,000,000. If 0, a new window
     gets 7 days. In a stored policy, 0 means the idempotency window.
     """
-    queue_disabled: builtins.bool
+    queue_disabled: _builtins.bool
     """Disables queued calls. `Prefer: respond-async` is then left to the instance."""
-    keys_max: builtins.int
+    keys_max: _builtins.int
     """Maximum number of keys and queued calls that the service keeps; further ones are rejected with OVERLOADED. 0 selects
     the default, 2,000,000. The largest value in the service's policies applies to all its methods together.
     """
-    caller_cookie: builtins.str
+    caller_cookie: _builtins.str
     """The name of a cookie that identifies a caller, together with any `caller_headers`."""
-    caller_claim: builtins.str
+    caller_claim: _builtins.str
     """A claim of the bearer token that identifies a caller, such as "sub". A renewed token gets the stored response only
     if the node can verify it with `access.jwt`.
     """
-    @property
-    def caller_headers(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def caller_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 8 headers that identify a caller to the service, in lower case. Calls share a key only if these headers and
         their principals are equal. A request that lacks one gets a stored response only if its headers are equal, except
         those that change between attempts. If the service names no header, cookie or claim, the subject of a JSON Web Token
         in "authorization" separates the callers, and the same rule applies.
         """
 
-    @property
-    def not_run_statuses(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def not_run_statuses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The statuses with which an instance reports that a call did not run, named as in `RetryPolicy.statuses`, or "none".
         With the suffix "+retry-after", a status counts only if the response requests a pause. Such a call uses no key. If
         empty, a new window gets "401", "429" and "503+retry-after", or their gRPC equivalents. A stored window without
@@ -522,15 +581,19 @@ class DurableCalls(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        idempotency_window_ms: builtins.int = ...,
-        queue_ttl_ms: builtins.int = ...,
-        queue_disabled: builtins.bool = ...,
-        keys_max: builtins.int = ...,
-        caller_headers: collections.abc.Iterable[builtins.str] | None = ...,
-        caller_cookie: builtins.str = ...,
-        caller_claim: builtins.str = ...,
-        not_run_statuses: collections.abc.Iterable[builtins.str] | None = ...,
+        idempotency_window_ms: _builtins.int = ...,
+        queue_ttl_ms: _builtins.int = ...,
+        queue_disabled: _builtins.bool = ...,
+        keys_max: _builtins.int = ...,
+        caller_headers: _abc.Iterable[_builtins.str] | None = ...,
+        caller_cookie: _builtins.str = ...,
+        caller_claim: _builtins.str = ...,
+        not_run_statuses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caller_claim", b"caller_claim", "caller_cookie", b"caller_cookie", "caller_headers", b"caller_headers", "idempotency_window_ms", b"idempotency_window_ms", "keys_max", b"keys_max", "not_run_statuses", b"not_run_statuses", "queue_disabled", b"queue_disabled", "queue_ttl_ms", b"queue_ttl_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller_claim", b"caller_claim", "caller_cookie", b"caller_cookie", "caller_headers", b"caller_headers", "idempotency_window_ms", b"idempotency_window_ms", "keys_max", b"keys_max", "not_run_statuses", b"not_run_statuses", "queue_disabled", b"queue_disabled", "queue_ttl_ms", b"queue_ttl_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DurableCalls = DurableCalls
+Global___DurableCalls: _TypeAlias = DurableCalls  # noqa: Y015

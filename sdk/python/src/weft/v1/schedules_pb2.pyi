@@ -3,29 +3,29 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from weft.v1 import events_pb2 as _events_pb2
+import builtins as _builtins
 import sys
-import typing
-import weft.v1.events_pb2
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _CatchUp:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _CatchUpEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_CatchUp.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _CatchUpEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CatchUp.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     CATCH_UP_UNSPECIFIED: _CatchUp.ValueType  # 0
     """Selects the default, LAST."""
     CATCH_UP_NONE: _CatchUp.ValueType  # 1
@@ -45,14 +45,14 @@ CATCH_UP_LAST: CatchUp.ValueType  # 2
 """Publishes only the last missed tick."""
 CATCH_UP_ALL: CatchUp.ValueType  # 3
 """Publishes all missed ticks, up to `catch_up_max`."""
-global___CatchUp = CatchUp
+Global___CatchUp: _TypeAlias = CatchUp  # noqa: Y015
 
 class _TicketState:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _TicketStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_TicketState.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _TicketStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TicketState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     TICKET_STATE_UNSPECIFIED: _TicketState.ValueType  # 0
     TICKET_STATE_WAITING: _TicketState.ValueType  # 1
     TICKET_STATE_DELIVERED: _TicketState.ValueType  # 2
@@ -66,49 +66,49 @@ TICKET_STATE_WAITING: TicketState.ValueType  # 1
 TICKET_STATE_DELIVERED: TicketState.ValueType  # 2
 TICKET_STATE_CANCELLED: TicketState.ValueType  # 3
 """Cancelled, or replaced by another delayed event."""
-global___TicketState = TicketState
+Global___TicketState: _TypeAlias = TicketState  # noqa: Y015
 
-@typing.final
-class Schedule(google.protobuf.message.Message):
+@_typing.final
+class Schedule(_message.Message):
     """An event that is published at set times. Each time is called a tick, and each tick is published exactly once, even
     across a failover.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    TOPIC_FIELD_NUMBER: builtins.int
-    CRON_FIELD_NUMBER: builtins.int
-    EVERY_MS_FIELD_NUMBER: builtins.int
-    AT_MS_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    CATCH_UP_FIELD_NUMBER: builtins.int
-    CATCH_UP_MAX_FIELD_NUMBER: builtins.int
-    PAUSED_FIELD_NUMBER: builtins.int
-    CREATED_MS_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    CRON_FIELD_NUMBER: _builtins.int
+    EVERY_MS_FIELD_NUMBER: _builtins.int
+    AT_MS_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    CATCH_UP_FIELD_NUMBER: _builtins.int
+    CATCH_UP_MAX_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """1 to 128 characters from `a-z A-Z 0-9 . _ -`, starting with a letter or digit."""
-    namespace: builtins.str
+    namespace: _builtins.str
     """The namespace of both the schedule and its topic. Defaults to "default"."""
-    topic: builtins.str
-    every_ms: builtins.int
+    topic: _builtins.str
+    every_ms: _builtins.int
     """Fires at this interval in milliseconds, counted from the schedule's creation."""
-    at_ms: builtins.int
+    at_ms: _builtins.int
     """Fires once, at this Unix time in milliseconds."""
-    catch_up: global___CatchUp.ValueType
+    catch_up: Global___CatchUp.ValueType
     """How to handle ticks that were missed because the partition had no owner for more than 10 seconds."""
-    catch_up_max: builtins.int
+    catch_up_max: _builtins.int
     """With ALL, the maximum number of missed ticks to publish, keeping the newest: 1 to 1,000. 0 selects the
     default, 100.
     """
-    paused: builtins.bool
-    created_ms: builtins.int
+    paused: _builtins.bool
+    created_ms: _builtins.int
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
-    @property
-    def cron(self) -> global___Cron: ...
-    @property
-    def event(self) -> weft.v1.events_pb2.Event:
+    @_builtins.property
+    def cron(self) -> Global___Cron: ...
+    @_builtins.property
+    def event(self) -> _events_pb2.Event:
         """The event to publish: at most 64 KiB. Without a key, all ticks go to one partition, derived from the schedule's
         name. Without an ID, each tick gets the ID `NAME/NUMBER`. Weft adds the headers `weft-schedule`, `weft-tick` (the
         tick number, consecutive from 1) and `weft-tick-ms` (the tick's time).
@@ -117,33 +117,37 @@ class Schedule(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        topic: builtins.str = ...,
-        cron: global___Cron | None = ...,
-        every_ms: builtins.int = ...,
-        at_ms: builtins.int = ...,
-        event: weft.v1.events_pb2.Event | None = ...,
-        catch_up: global___CatchUp.ValueType = ...,
-        catch_up_max: builtins.int = ...,
-        paused: builtins.bool = ...,
-        created_ms: builtins.int = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        cron: Global___Cron | None = ...,
+        every_ms: _builtins.int = ...,
+        at_ms: _builtins.int = ...,
+        event: _events_pb2.Event | None = ...,
+        catch_up: Global___CatchUp.ValueType = ...,
+        catch_up_max: _builtins.int = ...,
+        paused: _builtins.bool = ...,
+        created_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["at_ms", b"at_ms", "cron", b"cron", "event", b"event", "every_ms", b"every_ms", "when", b"when"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["at_ms", b"at_ms", "catch_up", b"catch_up", "catch_up_max", b"catch_up_max", "created_ms", b"created_ms", "cron", b"cron", "event", b"event", "every_ms", b"every_ms", "name", b"name", "namespace", b"namespace", "paused", b"paused", "topic", b"topic", "when", b"when"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["when", b"when"]) -> typing.Literal["cron", "every_ms", "at_ms"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "cron", b"cron", "event", b"event", "every_ms", b"every_ms", "when", b"when"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "catch_up", b"catch_up", "catch_up_max", b"catch_up_max", "created_ms", b"created_ms", "cron", b"cron", "event", b"event", "every_ms", b"every_ms", "name", b"name", "namespace", b"namespace", "paused", b"paused", "topic", b"topic", "when", b"when"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_when: _TypeAlias = _typing.Literal["cron", "every_ms", "at_ms"]  # noqa: Y015
+    _WhichOneofArgType_when: _TypeAlias = _typing.Literal["when", b"when"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_when) -> _WhichOneofReturnType_when | None: ...
 
-global___Schedule = Schedule
+Global___Schedule: _TypeAlias = Schedule  # noqa: Y015
 
-@typing.final
-class Cron(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Cron(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EXPRESSION_FIELD_NUMBER: builtins.int
-    TIME_ZONE_FIELD_NUMBER: builtins.int
-    expression: builtins.str
+    EXPRESSION_FIELD_NUMBER: _builtins.int
+    TIME_ZONE_FIELD_NUMBER: _builtins.int
+    expression: _builtins.str
     """Five fields (minute, hour, day of month, month, day of week), or six with seconds first."""
-    time_zone: builtins.str
+    time_zone: _builtins.str
     """An IANA time zone name, such as `Europe/Zurich`. Defaults to UTC. A time skipped by a daylight saving change fires
     when the clocks move forward. A time that occurs twice fires once, except in schedules that repeat by the minute or
     hour.
@@ -151,339 +155,401 @@ class Cron(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        expression: builtins.str = ...,
-        time_zone: builtins.str = ...,
+        expression: _builtins.str = ...,
+        time_zone: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["expression", b"expression", "time_zone", b"time_zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expression", b"expression", "time_zone", b"time_zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Cron = Cron
+Global___Cron: _TypeAlias = Cron  # noqa: Y015
 
-@typing.final
-class CreateScheduleRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CreateScheduleRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SCHEDULE_FIELD_NUMBER: builtins.int
-    @property
-    def schedule(self) -> global___Schedule:
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def schedule(self) -> Global___Schedule:
         """The schedule to create. `paused` is honored; `created_ms` is ignored."""
 
     def __init__(
         self,
         *,
-        schedule: global___Schedule | None = ...,
+        schedule: Global___Schedule | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["schedule", b"schedule"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["schedule", b"schedule"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["schedule", b"schedule"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["schedule", b"schedule"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateScheduleRequest = CreateScheduleRequest
+Global___CreateScheduleRequest: _TypeAlias = CreateScheduleRequest  # noqa: Y015
 
-@typing.final
-class ListSchedulesRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListSchedulesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    page_size: builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        namespace: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListSchedulesRequest = ListSchedulesRequest
+Global___ListSchedulesRequest: _TypeAlias = ListSchedulesRequest  # noqa: Y015
 
-@typing.final
-class ListSchedulesResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListSchedulesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SCHEDULES_FIELD_NUMBER: builtins.int
-    INTERVAL_MS_MIN_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    interval_ms_min: builtins.int
+    SCHEDULES_FIELD_NUMBER: _builtins.int
+    INTERVAL_MS_MIN_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    interval_ms_min: _builtins.int
     """The shortest interval between ticks that this node accepts, in milliseconds."""
-    next_page_token: builtins.str
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def schedules(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Schedule]: ...
+    @_builtins.property
+    def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]: ...
     def __init__(
         self,
         *,
-        schedules: collections.abc.Iterable[global___Schedule] | None = ...,
-        interval_ms_min: builtins.int = ...,
-        next_page_token: builtins.str = ...,
+        schedules: _abc.Iterable[Global___Schedule] | None = ...,
+        interval_ms_min: _builtins.int = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["interval_ms_min", b"interval_ms_min", "next_page_token", b"next_page_token", "schedules", b"schedules"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["interval_ms_min", b"interval_ms_min", "next_page_token", b"next_page_token", "schedules", b"schedules"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListSchedulesResponse = ListSchedulesResponse
+Global___ListSchedulesResponse: _TypeAlias = ListSchedulesResponse  # noqa: Y015
 
-@typing.final
-class ScheduleRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ScheduleRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "namespace", b"namespace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ScheduleRequest = ScheduleRequest
+Global___ScheduleRequest: _TypeAlias = ScheduleRequest  # noqa: Y015
 
-@typing.final
-class ScheduleDescription(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ScheduleDescription(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SCHEDULE_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    NEXT_MS_FIELD_NUMBER: builtins.int
-    TICKS_FIELD_NUMBER: builtins.int
-    LAST_MS_FIELD_NUMBER: builtins.int
-    partition: builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    NEXT_MS_FIELD_NUMBER: _builtins.int
+    TICKS_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
     """The partition that receives the schedule's events."""
-    next_ms: builtins.int
+    next_ms: _builtins.int
     """The next firing time, as Unix time in milliseconds. Absent if the schedule is paused or will not fire again."""
-    ticks: builtins.int
+    ticks: _builtins.int
     """Number of ticks published. Absent if the partition's owner did not respond."""
-    last_ms: builtins.int
+    last_ms: _builtins.int
     """The time of the last tick, as Unix time in milliseconds; 0 if there was none."""
-    @property
-    def schedule(self) -> global___Schedule: ...
+    @_builtins.property
+    def schedule(self) -> Global___Schedule: ...
     def __init__(
         self,
         *,
-        schedule: global___Schedule | None = ...,
-        partition: builtins.int = ...,
-        next_ms: builtins.int | None = ...,
-        ticks: builtins.int | None = ...,
-        last_ms: builtins.int = ...,
+        schedule: Global___Schedule | None = ...,
+        partition: _builtins.int = ...,
+        next_ms: _builtins.int | None = ...,
+        ticks: _builtins.int | None = ...,
+        last_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_next_ms", b"_next_ms", "_ticks", b"_ticks", "next_ms", b"next_ms", "schedule", b"schedule", "ticks", b"ticks"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_next_ms", b"_next_ms", "_ticks", b"_ticks", "last_ms", b"last_ms", "next_ms", b"next_ms", "partition", b"partition", "schedule", b"schedule", "ticks", b"ticks"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_next_ms", b"_next_ms"]) -> typing.Literal["next_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ticks", b"_ticks"]) -> typing.Literal["ticks"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_next_ms", b"_next_ms", "_ticks", b"_ticks", "next_ms", b"next_ms", "schedule", b"schedule", "ticks", b"ticks"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_next_ms", b"_next_ms", "_ticks", b"_ticks", "last_ms", b"last_ms", "next_ms", b"next_ms", "partition", b"partition", "schedule", b"schedule", "ticks", b"ticks"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__next_ms: _TypeAlias = _typing.Literal["next_ms"]  # noqa: Y015
+    _WhichOneofArgType__next_ms: _TypeAlias = _typing.Literal["_next_ms", b"_next_ms"]  # noqa: Y015
+    _WhichOneofReturnType__ticks: _TypeAlias = _typing.Literal["ticks"]  # noqa: Y015
+    _WhichOneofArgType__ticks: _TypeAlias = _typing.Literal["_ticks", b"_ticks"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__next_ms) -> _WhichOneofReturnType__next_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ticks) -> _WhichOneofReturnType__ticks | None: ...
 
-global___ScheduleDescription = ScheduleDescription
+Global___ScheduleDescription: _TypeAlias = ScheduleDescription  # noqa: Y015
 
-@typing.final
-class PauseScheduleRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class PauseScheduleRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PAUSED_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    namespace: builtins.str
-    paused: builtins.bool
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    namespace: _builtins.str
+    paused: _builtins.bool
     """True pauses the schedule; false resumes it."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        paused: builtins.bool = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        paused: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "namespace", b"namespace", "paused", b"paused"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "namespace", b"namespace", "paused", b"paused"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PauseScheduleRequest = PauseScheduleRequest
+Global___PauseScheduleRequest: _TypeAlias = PauseScheduleRequest  # noqa: Y015
 
-@typing.final
-class DeleteScheduleResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteScheduleResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteScheduleResponse = DeleteScheduleResponse
+Global___DeleteScheduleResponse: _TypeAlias = DeleteScheduleResponse  # noqa: Y015
 
-@typing.final
-class TicketRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TicketRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PARTITION_FIELD_NUMBER: builtins.int
-    TICKET_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    partition: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    partition: _builtins.int
     """The partition from the receipt."""
-    ticket: builtins.int
+    ticket: _builtins.int
     """The ticket from the receipt."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        partition: builtins.int = ...,
-        ticket: builtins.int = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        ticket: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "partition", b"partition", "ticket", b"ticket", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "partition", b"partition", "ticket", b"ticket", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TicketRequest = TicketRequest
+Global___TicketRequest: _TypeAlias = TicketRequest  # noqa: Y015
 
-@typing.final
-class Ticket(google.protobuf.message.Message):
+@_typing.final
+class Ticket(_message.Message):
     """The state of a delayed event. Every state other than WAITING is final."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STATE_FIELD_NUMBER: builtins.int
-    DELIVER_AT_MS_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    state: global___TicketState.ValueType
-    deliver_at_ms: builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    state: Global___TicketState.ValueType
+    deliver_at_ms: _builtins.int
     """With WAITING, the delivery time as Unix time in milliseconds."""
-    offset: builtins.int
+    offset: _builtins.int
     """With DELIVERED, the event's offset."""
     def __init__(
         self,
         *,
-        state: global___TicketState.ValueType = ...,
-        deliver_at_ms: builtins.int = ...,
-        offset: builtins.int | None = ...,
+        state: Global___TicketState.ValueType = ...,
+        deliver_at_ms: _builtins.int = ...,
+        offset: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_offset", b"_offset", "offset", b"offset"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_offset", b"_offset", "deliver_at_ms", b"deliver_at_ms", "offset", b"offset", "state", b"state"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_offset", b"_offset"]) -> typing.Literal["offset"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "offset", b"offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "deliver_at_ms", b"deliver_at_ms", "offset", b"offset", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
+    _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
 
-global___Ticket = Ticket
+Global___Ticket: _TypeAlias = Ticket  # noqa: Y015
 
-@typing.final
-class ListDelayedEventsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListDelayedEventsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    page_size: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    page_size: _builtins.int
     """Maximum number of results, up to 10,000. 0 selects the default, 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListDelayedEventsRequest = ListDelayedEventsRequest
+Global___ListDelayedEventsRequest: _TypeAlias = ListDelayedEventsRequest  # noqa: Y015
 
-@typing.final
-class ListDelayedEventsResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListDelayedEventsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    EVENTS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___DelayedEvent]: ...
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___DelayedEvent]: ...
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___DelayedEvent] | None = ...,
-        next_page_token: builtins.str = ...,
+        events: _abc.Iterable[Global___DelayedEvent] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListDelayedEventsResponse = ListDelayedEventsResponse
+Global___ListDelayedEventsResponse: _TypeAlias = ListDelayedEventsResponse  # noqa: Y015
 
-@typing.final
-class DelayedEvent(google.protobuf.message.Message):
+@_typing.final
+class DelayedEvent(_message.Message):
     """A waiting delayed event, without its data and headers."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PARTITION_FIELD_NUMBER: builtins.int
-    TICKET_FIELD_NUMBER: builtins.int
-    DELIVER_AT_MS_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    SOURCE_FIELD_NUMBER: builtins.int
-    TYPE_FIELD_NUMBER: builtins.int
-    partition: builtins.int
-    ticket: builtins.int
-    deliver_at_ms: builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
+    DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    ticket: _builtins.int
+    deliver_at_ms: _builtins.int
     """The delivery time as Unix time in milliseconds."""
-    key: builtins.bytes
-    id: builtins.str
-    source: builtins.str
-    type: builtins.str
+    key: _builtins.bytes
+    id: _builtins.str
+    source: _builtins.str
+    type: _builtins.str
     def __init__(
         self,
         *,
-        partition: builtins.int = ...,
-        ticket: builtins.int = ...,
-        deliver_at_ms: builtins.int = ...,
-        key: builtins.bytes = ...,
-        id: builtins.str = ...,
-        source: builtins.str = ...,
-        type: builtins.str = ...,
+        partition: _builtins.int = ...,
+        ticket: _builtins.int = ...,
+        deliver_at_ms: _builtins.int = ...,
+        key: _builtins.bytes = ...,
+        id: _builtins.str = ...,
+        source: _builtins.str = ...,
+        type: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deliver_at_ms", b"deliver_at_ms", "id", b"id", "key", b"key", "partition", b"partition", "source", b"source", "ticket", b"ticket", "type", b"type"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deliver_at_ms", b"deliver_at_ms", "id", b"id", "key", b"key", "partition", b"partition", "source", b"source", "ticket", b"ticket", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DelayedEvent = DelayedEvent
+Global___DelayedEvent: _TypeAlias = DelayedEvent  # noqa: Y015
 
-@typing.final
-class CancelDelayedEventRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CancelDelayedEventRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    SOURCE_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    id: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    id: _builtins.str
     """The event's `id`."""
-    source: builtins.str
+    source: _builtins.str
     """The event's `source`, if it has one."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        id: builtins.str = ...,
-        source: builtins.str = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        id: _builtins.str = ...,
+        source: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "namespace", b"namespace", "source", b"source", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "namespace", b"namespace", "source", b"source", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CancelDelayedEventRequest = CancelDelayedEventRequest
+Global___CancelDelayedEventRequest: _TypeAlias = CancelDelayedEventRequest  # noqa: Y015
 
-@typing.final
-class CancelDelayedEventResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CancelDelayedEventResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CANCELLED_FIELD_NUMBER: builtins.int
-    cancelled: builtins.bool
+    CANCELLED_FIELD_NUMBER: _builtins.int
+    cancelled: _builtins.bool
     """False if no event with this ID was waiting: it was never published, or was delivered or cancelled before."""
     def __init__(
         self,
         *,
-        cancelled: builtins.bool = ...,
+        cancelled: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cancelled", b"cancelled"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CancelDelayedEventResponse = CancelDelayedEventResponse
+Global___CancelDelayedEventResponse: _TypeAlias = CancelDelayedEventResponse  # noqa: Y015

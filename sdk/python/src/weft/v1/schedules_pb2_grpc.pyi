@@ -3,247 +3,183 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.events_pb2
-import weft.v1.schedules_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import events_pb2 as _events_pb2
+from weft.v1 import schedules_pb2 as _schedules_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class SchedulesStub:
     """Manages schedules, which publish an event at set times, and delayed events, which were published with
     `deliver_at_ms`. Any node can serve these requests.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    CreateSchedule: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.CreateScheduleRequest,
-        weft.v1.schedules_pb2.Schedule,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> SchedulesAsyncStub: ...
+    CreateSchedule: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.CreateScheduleRequest, _schedules_pb2.Schedule]
     """Creates a schedule. INVALID_ARGUMENT names the invalid field, such as an unknown time zone or a cron expression
     that fires never or too often. Fails with FAILED_PRECONDITION if the schedule exists.
     """
-
-    ListSchedules: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ListSchedulesRequest,
-        weft.v1.schedules_pb2.ListSchedulesResponse,
-    ]
+    ListSchedules: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.ListSchedulesRequest, _schedules_pb2.ListSchedulesResponse]
     """Lists the schedules of a namespace, sorted by name."""
-
-    DescribeSchedule: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ScheduleRequest,
-        weft.v1.schedules_pb2.ScheduleDescription,
-    ]
+    DescribeSchedule: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.ScheduleRequest, _schedules_pb2.ScheduleDescription]
     """Returns a schedule with its tick count and next firing time. Fails with NOT_FOUND if it does not exist."""
-
-    PauseSchedule: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.PauseScheduleRequest,
-        weft.v1.schedules_pb2.Schedule,
-    ]
+    PauseSchedule: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.PauseScheduleRequest, _schedules_pb2.Schedule]
     """Pauses or resumes a schedule. Ticks that fall due while it is paused are skipped."""
-
-    DeleteSchedule: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ScheduleRequest,
-        weft.v1.schedules_pb2.DeleteScheduleResponse,
-    ]
+    DeleteSchedule: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.ScheduleRequest, _schedules_pb2.DeleteScheduleResponse]
     """Deletes a schedule. Events that it has published are kept."""
-
-    FireSchedule: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ScheduleRequest,
-        weft.v1.events_pb2.Receipt,
-    ]
+    FireSchedule: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.ScheduleRequest, _events_pb2.Receipt]
     """Publishes a schedule's event now, in addition to its regular ticks."""
-
-    DescribeTicket: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.TicketRequest,
-        weft.v1.schedules_pb2.Ticket,
-    ]
+    DescribeTicket: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.TicketRequest, _schedules_pb2.Ticket]
     """Returns the state of a delayed event. Fails with NOT_FOUND if the ticket does not exist or is no longer retained."""
-
-    CancelTicket: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.TicketRequest,
-        weft.v1.schedules_pb2.Ticket,
-    ]
+    CancelTicket: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.TicketRequest, _schedules_pb2.Ticket]
     """Cancels a delayed event that has not been delivered yet. The response reports whether it was cancelled or
     delivered. The request is idempotent.
     """
-
-    ListDelayedEvents: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ListDelayedEventsRequest,
-        weft.v1.schedules_pb2.ListDelayedEventsResponse,
-    ]
+    ListDelayedEvents: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.ListDelayedEventsRequest, _schedules_pb2.ListDelayedEventsResponse]
     """Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe."""
-
-    CancelDelayedEvent: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.CancelDelayedEventRequest,
-        weft.v1.schedules_pb2.CancelDelayedEventResponse,
-    ]
+    CancelDelayedEvent: _grpc.UnaryUnaryMultiCallable[_schedules_pb2.CancelDelayedEventRequest, _schedules_pb2.CancelDelayedEventResponse]
     """Cancels the waiting delayed events with an ID, which can then be published again."""
 
-class SchedulesAsyncStub:
+@_typing.type_check_only
+class SchedulesAsyncStub(SchedulesStub):
     """Manages schedules, which publish an event at set times, and delayed events, which were published with
     `deliver_at_ms`. Any node can serve these requests.
     """
 
-    CreateSchedule: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.CreateScheduleRequest,
-        weft.v1.schedules_pb2.Schedule,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    CreateSchedule: _aio.UnaryUnaryMultiCallable[_schedules_pb2.CreateScheduleRequest, _schedules_pb2.Schedule]  # type: ignore[assignment]
     """Creates a schedule. INVALID_ARGUMENT names the invalid field, such as an unknown time zone or a cron expression
     that fires never or too often. Fails with FAILED_PRECONDITION if the schedule exists.
     """
-
-    ListSchedules: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ListSchedulesRequest,
-        weft.v1.schedules_pb2.ListSchedulesResponse,
-    ]
+    ListSchedules: _aio.UnaryUnaryMultiCallable[_schedules_pb2.ListSchedulesRequest, _schedules_pb2.ListSchedulesResponse]  # type: ignore[assignment]
     """Lists the schedules of a namespace, sorted by name."""
-
-    DescribeSchedule: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ScheduleRequest,
-        weft.v1.schedules_pb2.ScheduleDescription,
-    ]
+    DescribeSchedule: _aio.UnaryUnaryMultiCallable[_schedules_pb2.ScheduleRequest, _schedules_pb2.ScheduleDescription]  # type: ignore[assignment]
     """Returns a schedule with its tick count and next firing time. Fails with NOT_FOUND if it does not exist."""
-
-    PauseSchedule: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.PauseScheduleRequest,
-        weft.v1.schedules_pb2.Schedule,
-    ]
+    PauseSchedule: _aio.UnaryUnaryMultiCallable[_schedules_pb2.PauseScheduleRequest, _schedules_pb2.Schedule]  # type: ignore[assignment]
     """Pauses or resumes a schedule. Ticks that fall due while it is paused are skipped."""
-
-    DeleteSchedule: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ScheduleRequest,
-        weft.v1.schedules_pb2.DeleteScheduleResponse,
-    ]
+    DeleteSchedule: _aio.UnaryUnaryMultiCallable[_schedules_pb2.ScheduleRequest, _schedules_pb2.DeleteScheduleResponse]  # type: ignore[assignment]
     """Deletes a schedule. Events that it has published are kept."""
-
-    FireSchedule: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ScheduleRequest,
-        weft.v1.events_pb2.Receipt,
-    ]
+    FireSchedule: _aio.UnaryUnaryMultiCallable[_schedules_pb2.ScheduleRequest, _events_pb2.Receipt]  # type: ignore[assignment]
     """Publishes a schedule's event now, in addition to its regular ticks."""
-
-    DescribeTicket: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.TicketRequest,
-        weft.v1.schedules_pb2.Ticket,
-    ]
+    DescribeTicket: _aio.UnaryUnaryMultiCallable[_schedules_pb2.TicketRequest, _schedules_pb2.Ticket]  # type: ignore[assignment]
     """Returns the state of a delayed event. Fails with NOT_FOUND if the ticket does not exist or is no longer retained."""
-
-    CancelTicket: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.TicketRequest,
-        weft.v1.schedules_pb2.Ticket,
-    ]
+    CancelTicket: _aio.UnaryUnaryMultiCallable[_schedules_pb2.TicketRequest, _schedules_pb2.Ticket]  # type: ignore[assignment]
     """Cancels a delayed event that has not been delivered yet. The response reports whether it was cancelled or
     delivered. The request is idempotent.
     """
-
-    ListDelayedEvents: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.ListDelayedEventsRequest,
-        weft.v1.schedules_pb2.ListDelayedEventsResponse,
-    ]
+    ListDelayedEvents: _aio.UnaryUnaryMultiCallable[_schedules_pb2.ListDelayedEventsRequest, _schedules_pb2.ListDelayedEventsResponse]  # type: ignore[assignment]
     """Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe."""
-
-    CancelDelayedEvent: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schedules_pb2.CancelDelayedEventRequest,
-        weft.v1.schedules_pb2.CancelDelayedEventResponse,
-    ]
+    CancelDelayedEvent: _aio.UnaryUnaryMultiCallable[_schedules_pb2.CancelDelayedEventRequest, _schedules_pb2.CancelDelayedEventResponse]  # type: ignore[assignment]
     """Cancels the waiting delayed events with an ID, which can then be published again."""
 
-class SchedulesServicer(metaclass=abc.ABCMeta):
+class SchedulesServicer(metaclass=_abc_1.ABCMeta):
     """Manages schedules, which publish an event at set times, and delayed events, which were published with
     `deliver_at_ms`. Any node can serve these requests.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateSchedule(
         self,
-        request: weft.v1.schedules_pb2.CreateScheduleRequest,
+        request: _schedules_pb2.CreateScheduleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.Schedule, collections.abc.Awaitable[weft.v1.schedules_pb2.Schedule]]:
+    ) -> _typing.Union[_schedules_pb2.Schedule, _abc.Awaitable[_schedules_pb2.Schedule]]:
         """Creates a schedule. INVALID_ARGUMENT names the invalid field, such as an unknown time zone or a cron expression
         that fires never or too often. Fails with FAILED_PRECONDITION if the schedule exists.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListSchedules(
         self,
-        request: weft.v1.schedules_pb2.ListSchedulesRequest,
+        request: _schedules_pb2.ListSchedulesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.ListSchedulesResponse, collections.abc.Awaitable[weft.v1.schedules_pb2.ListSchedulesResponse]]:
+    ) -> _typing.Union[_schedules_pb2.ListSchedulesResponse, _abc.Awaitable[_schedules_pb2.ListSchedulesResponse]]:
         """Lists the schedules of a namespace, sorted by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeSchedule(
         self,
-        request: weft.v1.schedules_pb2.ScheduleRequest,
+        request: _schedules_pb2.ScheduleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.ScheduleDescription, collections.abc.Awaitable[weft.v1.schedules_pb2.ScheduleDescription]]:
+    ) -> _typing.Union[_schedules_pb2.ScheduleDescription, _abc.Awaitable[_schedules_pb2.ScheduleDescription]]:
         """Returns a schedule with its tick count and next firing time. Fails with NOT_FOUND if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PauseSchedule(
         self,
-        request: weft.v1.schedules_pb2.PauseScheduleRequest,
+        request: _schedules_pb2.PauseScheduleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.Schedule, collections.abc.Awaitable[weft.v1.schedules_pb2.Schedule]]:
+    ) -> _typing.Union[_schedules_pb2.Schedule, _abc.Awaitable[_schedules_pb2.Schedule]]:
         """Pauses or resumes a schedule. Ticks that fall due while it is paused are skipped."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteSchedule(
         self,
-        request: weft.v1.schedules_pb2.ScheduleRequest,
+        request: _schedules_pb2.ScheduleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.DeleteScheduleResponse, collections.abc.Awaitable[weft.v1.schedules_pb2.DeleteScheduleResponse]]:
+    ) -> _typing.Union[_schedules_pb2.DeleteScheduleResponse, _abc.Awaitable[_schedules_pb2.DeleteScheduleResponse]]:
         """Deletes a schedule. Events that it has published are kept."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def FireSchedule(
         self,
-        request: weft.v1.schedules_pb2.ScheduleRequest,
+        request: _schedules_pb2.ScheduleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.events_pb2.Receipt, collections.abc.Awaitable[weft.v1.events_pb2.Receipt]]:
+    ) -> _typing.Union[_events_pb2.Receipt, _abc.Awaitable[_events_pb2.Receipt]]:
         """Publishes a schedule's event now, in addition to its regular ticks."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeTicket(
         self,
-        request: weft.v1.schedules_pb2.TicketRequest,
+        request: _schedules_pb2.TicketRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.Ticket, collections.abc.Awaitable[weft.v1.schedules_pb2.Ticket]]:
+    ) -> _typing.Union[_schedules_pb2.Ticket, _abc.Awaitable[_schedules_pb2.Ticket]]:
         """Returns the state of a delayed event. Fails with NOT_FOUND if the ticket does not exist or is no longer retained."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CancelTicket(
         self,
-        request: weft.v1.schedules_pb2.TicketRequest,
+        request: _schedules_pb2.TicketRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.Ticket, collections.abc.Awaitable[weft.v1.schedules_pb2.Ticket]]:
+    ) -> _typing.Union[_schedules_pb2.Ticket, _abc.Awaitable[_schedules_pb2.Ticket]]:
         """Cancels a delayed event that has not been delivered yet. The response reports whether it was cancelled or
         delivered. The request is idempotent.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListDelayedEvents(
         self,
-        request: weft.v1.schedules_pb2.ListDelayedEventsRequest,
+        request: _schedules_pb2.ListDelayedEventsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.ListDelayedEventsResponse, collections.abc.Awaitable[weft.v1.schedules_pb2.ListDelayedEventsResponse]]:
+    ) -> _typing.Union[_schedules_pb2.ListDelayedEventsResponse, _abc.Awaitable[_schedules_pb2.ListDelayedEventsResponse]]:
         """Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CancelDelayedEvent(
         self,
-        request: weft.v1.schedules_pb2.CancelDelayedEventRequest,
+        request: _schedules_pb2.CancelDelayedEventRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schedules_pb2.CancelDelayedEventResponse, collections.abc.Awaitable[weft.v1.schedules_pb2.CancelDelayedEventResponse]]:
+    ) -> _typing.Union[_schedules_pb2.CancelDelayedEventResponse, _abc.Awaitable[_schedules_pb2.CancelDelayedEventResponse]]:
         """Cancels the waiting delayed events with an ID, which can then be published again."""
 
-def add_SchedulesServicer_to_server(servicer: SchedulesServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_SchedulesServicer_to_server(servicer: SchedulesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

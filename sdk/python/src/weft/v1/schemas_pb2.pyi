@@ -3,29 +3,29 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from weft.v1 import events_pb2 as _events_pb2
+import builtins as _builtins
 import sys
-import typing
-import weft.v1.events_pb2
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Compatibility:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _CompatibilityEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Compatibility.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _CompatibilityEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Compatibility.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     COMPATIBILITY_UNSPECIFIED: _Compatibility.ValueType  # 0
     """Keeps the topic's current mode. For a topic's first schema, selects BACKWARD."""
     COMPATIBILITY_NONE: _Compatibility.ValueType  # 1
@@ -50,299 +50,346 @@ COMPATIBILITY_FORWARD: Compatibility.ValueType  # 3
 """Readers that use the old version can read events written with the new one."""
 COMPATIBILITY_FULL: Compatibility.ValueType  # 4
 """Both BACKWARD and FORWARD."""
-global___Compatibility = Compatibility
+Global___Compatibility: _TypeAlias = Compatibility  # noqa: Y015
 
-@typing.final
-class Schema(google.protobuf.message.Message):
+@_typing.final
+class Schema(_message.Message):
     """One version of a topic's schema."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    DEFINITION_FIELD_NUMBER: builtins.int
-    COMPATIBILITY_FIELD_NUMBER: builtins.int
-    CREATED_MS_FIELD_NUMBER: builtins.int
-    FIRST_VERSION_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    version: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    DEFINITION_FIELD_NUMBER: _builtins.int
+    COMPATIBILITY_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    FIRST_VERSION_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    version: _builtins.int
     """The version number, starting at 1."""
-    compatibility: global___Compatibility.ValueType
+    compatibility: Global___Compatibility.ValueType
     """The compatibility mode that the next version must satisfy."""
-    created_ms: builtins.int
+    created_ms: _builtins.int
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
-    first_version: builtins.int
+    first_version: _builtins.int
     """The oldest retained version. A topic retains 10 versions."""
-    @property
-    def definition(self) -> global___SchemaDefinition: ...
+    @_builtins.property
+    def definition(self) -> Global___SchemaDefinition: ...
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        version: builtins.int = ...,
-        definition: global___SchemaDefinition | None = ...,
-        compatibility: global___Compatibility.ValueType = ...,
-        created_ms: builtins.int = ...,
-        first_version: builtins.int = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        version: _builtins.int = ...,
+        definition: Global___SchemaDefinition | None = ...,
+        compatibility: Global___Compatibility.ValueType = ...,
+        created_ms: _builtins.int = ...,
+        first_version: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["definition", b"definition"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["compatibility", b"compatibility", "created_ms", b"created_ms", "definition", b"definition", "first_version", b"first_version", "namespace", b"namespace", "topic", b"topic", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["definition", b"definition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "created_ms", b"created_ms", "definition", b"definition", "first_version", b"first_version", "namespace", b"namespace", "topic", b"topic", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Schema = Schema
+Global___Schema: _TypeAlias = Schema  # noqa: Y015
 
-@typing.final
-class SchemaDefinition(google.protobuf.message.Message):
+@_typing.final
+class SchemaDefinition(_message.Message):
     """The definition of valid event data: at most 128 KiB."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    JSON_SCHEMA_FIELD_NUMBER: builtins.int
-    PROTOBUF_FIELD_NUMBER: builtins.int
-    THRIFT_FIELD_NUMBER: builtins.int
-    json_schema: builtins.str
+    JSON_SCHEMA_FIELD_NUMBER: _builtins.int
+    PROTOBUF_FIELD_NUMBER: _builtins.int
+    THRIFT_FIELD_NUMBER: _builtins.int
+    json_schema: _builtins.str
     """A JSON Schema document, draft 4 to 2020-12, without external references or look-around in patterns. Event data
     must be JSON.
     """
-    @property
-    def protobuf(self) -> global___ProtobufSchema:
+    @_builtins.property
+    def protobuf(self) -> Global___ProtobufSchema:
         """Event data must be this message, in the protobuf binary encoding or as JSON."""
 
-    @property
-    def thrift(self) -> global___ThriftSchema:
+    @_builtins.property
+    def thrift(self) -> Global___ThriftSchema:
         """Event data must be this struct, in the Thrift binary or compact protocol or as JSON."""
 
     def __init__(
         self,
         *,
-        json_schema: builtins.str = ...,
-        protobuf: global___ProtobufSchema | None = ...,
-        thrift: global___ThriftSchema | None = ...,
+        json_schema: _builtins.str = ...,
+        protobuf: Global___ProtobufSchema | None = ...,
+        thrift: Global___ThriftSchema | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["json_schema", b"json_schema", "kind", b"kind", "protobuf", b"protobuf", "thrift", b"thrift"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["json_schema", b"json_schema", "kind", b"kind", "protobuf", b"protobuf", "thrift", b"thrift"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["json_schema", "protobuf", "thrift"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["json_schema", b"json_schema", "kind", b"kind", "protobuf", b"protobuf", "thrift", b"thrift"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["json_schema", b"json_schema", "kind", b"kind", "protobuf", b"protobuf", "thrift", b"thrift"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["json_schema", "protobuf", "thrift"]  # noqa: Y015
+    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
-global___SchemaDefinition = SchemaDefinition
+Global___SchemaDefinition: _TypeAlias = SchemaDefinition  # noqa: Y015
 
-@typing.final
-class ProtobufSchema(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ProtobufSchema(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DESCRIPTORS_FIELD_NUMBER: builtins.int
-    MESSAGE_FIELD_NUMBER: builtins.int
-    descriptors: builtins.bytes
+    DESCRIPTORS_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    descriptors: _builtins.bytes
     """A google.protobuf.FileDescriptorSet with all imports, as written by
     `protoc --include_imports --descriptor_set_out`.
     """
-    message: builtins.str
+    message: _builtins.str
     """The full message name, such as `shop.Order`."""
     def __init__(
         self,
         *,
-        descriptors: builtins.bytes = ...,
-        message: builtins.str = ...,
+        descriptors: _builtins.bytes = ...,
+        message: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["descriptors", b"descriptors", "message", b"message"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["descriptors", b"descriptors", "message", b"message"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ProtobufSchema = ProtobufSchema
+Global___ProtobufSchema: _TypeAlias = ProtobufSchema  # noqa: Y015
 
-@typing.final
-class ThriftSchema(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ThriftSchema(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DESCRIPTION_FIELD_NUMBER: builtins.int
-    NAME_FIELD_NUMBER: builtins.int
-    description: builtins.str
+    DESCRIPTION_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    description: _builtins.str
     """The IDL in JSON form, as written by `thrift --gen json:merge`."""
-    name: builtins.str
+    name: _builtins.str
     """The struct's name, such as `Order`."""
     def __init__(
         self,
         *,
-        description: builtins.str = ...,
-        name: builtins.str = ...,
+        description: _builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["description", b"description", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ThriftSchema = ThriftSchema
+Global___ThriftSchema: _TypeAlias = ThriftSchema  # noqa: Y015
 
-@typing.final
-class SetSchemaRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SetSchemaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    DEFINITION_FIELD_NUMBER: builtins.int
-    COMPATIBILITY_FIELD_NUMBER: builtins.int
-    RESTORED_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    DEFINITION_FIELD_NUMBER: _builtins.int
+    COMPATIBILITY_FIELD_NUMBER: _builtins.int
+    RESTORED_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
     """Defaults to "default"."""
-    compatibility: global___Compatibility.ValueType
-    restored: builtins.bool
+    compatibility: Global___Compatibility.ValueType
+    restored: _builtins.bool
     """The schema comes from a backup, possibly of a release with higher limits. If the caller administers the cluster,
     `schema_patterns_bytes_max` and `schema_name_bytes_max` do not apply.
     """
-    @property
-    def definition(self) -> global___SchemaDefinition: ...
+    @_builtins.property
+    def definition(self) -> Global___SchemaDefinition: ...
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        definition: global___SchemaDefinition | None = ...,
-        compatibility: global___Compatibility.ValueType = ...,
-        restored: builtins.bool = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        definition: Global___SchemaDefinition | None = ...,
+        compatibility: Global___Compatibility.ValueType = ...,
+        restored: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["definition", b"definition"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["compatibility", b"compatibility", "definition", b"definition", "namespace", b"namespace", "restored", b"restored", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["definition", b"definition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "definition", b"definition", "namespace", b"namespace", "restored", b"restored", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetSchemaRequest = SetSchemaRequest
+Global___SetSchemaRequest: _TypeAlias = SetSchemaRequest  # noqa: Y015
 
-@typing.final
-class ListSchemasRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListSchemasRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    page_size: builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        namespace: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListSchemasRequest = ListSchemasRequest
+Global___ListSchemasRequest: _TypeAlias = ListSchemasRequest  # noqa: Y015
 
-@typing.final
-class ListSchemasResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListSchemasResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SCHEMAS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    SCHEMAS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def schemas(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Schema]: ...
+    @_builtins.property
+    def schemas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schema]: ...
     def __init__(
         self,
         *,
-        schemas: collections.abc.Iterable[global___Schema] | None = ...,
-        next_page_token: builtins.str = ...,
+        schemas: _abc.Iterable[Global___Schema] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "schemas", b"schemas"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "schemas", b"schemas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListSchemasResponse = ListSchemasResponse
+Global___ListSchemasResponse: _TypeAlias = ListSchemasResponse  # noqa: Y015
 
-@typing.final
-class DescribeSchemaRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeSchemaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    version: builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    version: _builtins.int
     """The version to return. 0 selects the latest."""
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        version: builtins.int = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "topic", b"topic", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "topic", b"topic", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeSchemaRequest = DescribeSchemaRequest
+Global___DescribeSchemaRequest: _TypeAlias = DescribeSchemaRequest  # noqa: Y015
 
-@typing.final
-class DeleteSchemaRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteSchemaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "topic", b"topic"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteSchemaRequest = DeleteSchemaRequest
+Global___DeleteSchemaRequest: _TypeAlias = DeleteSchemaRequest  # noqa: Y015
 
-@typing.final
-class DeleteSchemaResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeleteSchemaResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteSchemaResponse = DeleteSchemaResponse
+Global___DeleteSchemaResponse: _TypeAlias = DeleteSchemaResponse  # noqa: Y015
 
-@typing.final
-class CheckSchemaRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CheckSchemaRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOPIC_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    EVENT_FIELD_NUMBER: builtins.int
-    DEFINITION_FIELD_NUMBER: builtins.int
-    COMPATIBILITY_FIELD_NUMBER: builtins.int
-    topic: builtins.str
-    namespace: builtins.str
-    compatibility: global___Compatibility.ValueType
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    DEFINITION_FIELD_NUMBER: _builtins.int
+    COMPATIBILITY_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    compatibility: Global___Compatibility.ValueType
     """The compatibility mode to check `definition` with."""
-    @property
-    def event(self) -> weft.v1.events_pb2.Event:
+    @_builtins.property
+    def event(self) -> _events_pb2.Event:
         """An event to validate. Only `data` and `datacontenttype` are used."""
 
-    @property
-    def definition(self) -> global___SchemaDefinition:
+    @_builtins.property
+    def definition(self) -> Global___SchemaDefinition:
         """A new schema to check, as SetSchema would."""
 
     def __init__(
         self,
         *,
-        topic: builtins.str = ...,
-        namespace: builtins.str = ...,
-        event: weft.v1.events_pb2.Event | None = ...,
-        definition: global___SchemaDefinition | None = ...,
-        compatibility: global___Compatibility.ValueType = ...,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        event: _events_pb2.Event | None = ...,
+        definition: Global___SchemaDefinition | None = ...,
+        compatibility: Global___Compatibility.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["definition", b"definition", "event", b"event", "what", b"what"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["compatibility", b"compatibility", "definition", b"definition", "event", b"event", "namespace", b"namespace", "topic", b"topic", "what", b"what"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["what", b"what"]) -> typing.Literal["event", "definition"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["definition", b"definition", "event", b"event", "what", b"what"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compatibility", b"compatibility", "definition", b"definition", "event", b"event", "namespace", b"namespace", "topic", b"topic", "what", b"what"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_what: _TypeAlias = _typing.Literal["event", "definition"]  # noqa: Y015
+    _WhichOneofArgType_what: _TypeAlias = _typing.Literal["what", b"what"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_what) -> _WhichOneofReturnType_what | None: ...
 
-global___CheckSchemaRequest = CheckSchemaRequest
+Global___CheckSchemaRequest: _TypeAlias = CheckSchemaRequest  # noqa: Y015
 
-@typing.final
-class CheckSchemaResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class CheckSchemaResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    version: builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
     """The version used for the check; 0 if the topic has no schema."""
     def __init__(
         self,
         *,
-        version: builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CheckSchemaResponse = CheckSchemaResponse
+Global___CheckSchemaResponse: _TypeAlias = CheckSchemaResponse  # noqa: Y015

@@ -3,146 +3,122 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.schemas_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import schemas_pb2 as _schemas_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class SchemasStub:
     """Manages topic schemas, which validate event data. A topic without a schema accepts any event. Any node can serve
     these requests.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    SetSchema: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.SetSchemaRequest,
-        weft.v1.schemas_pb2.Schema,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> SchemasAsyncStub: ...
+    SetSchema: _grpc.UnaryUnaryMultiCallable[_schemas_pb2.SetSchemaRequest, _schemas_pb2.Schema]
     """Sets a topic's schema, against which new events are validated. If the topic already has a schema, this adds a
     version, which must satisfy the compatibility mode of the request or, by default, of the topic. Setting the current
     schema again has no effect. SCHEMA_MISMATCH describes an incompatibility and its location. FAILED_PRECONDITION
     means that another client set a schema concurrently.
     """
-
-    ListSchemas: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.ListSchemasRequest,
-        weft.v1.schemas_pb2.ListSchemasResponse,
-    ]
+    ListSchemas: _grpc.UnaryUnaryMultiCallable[_schemas_pb2.ListSchemasRequest, _schemas_pb2.ListSchemasResponse]
     """Lists the latest schema of each topic in a namespace. The list is sorted by topic and omits the definitions."""
-
-    DescribeSchema: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.DescribeSchemaRequest,
-        weft.v1.schemas_pb2.Schema,
-    ]
+    DescribeSchema: _grpc.UnaryUnaryMultiCallable[_schemas_pb2.DescribeSchemaRequest, _schemas_pb2.Schema]
     """Returns one version of a topic's schema. Fails with NOT_FOUND if it does not exist."""
-
-    DeleteSchema: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.DeleteSchemaRequest,
-        weft.v1.schemas_pb2.DeleteSchemaResponse,
-    ]
+    DeleteSchema: _grpc.UnaryUnaryMultiCallable[_schemas_pb2.DeleteSchemaRequest, _schemas_pb2.DeleteSchemaResponse]
     """Deletes all versions of a topic's schema. The topic then accepts any event."""
-
-    CheckSchema: grpc.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.CheckSchemaRequest,
-        weft.v1.schemas_pb2.CheckSchemaResponse,
-    ]
+    CheckSchema: _grpc.UnaryUnaryMultiCallable[_schemas_pb2.CheckSchemaRequest, _schemas_pb2.CheckSchemaResponse]
     """Validates an event or a new schema without storing it. Fails with SCHEMA_MISMATCH if it would be rejected."""
 
-class SchemasAsyncStub:
+@_typing.type_check_only
+class SchemasAsyncStub(SchemasStub):
     """Manages topic schemas, which validate event data. A topic without a schema accepts any event. Any node can serve
     these requests.
     """
 
-    SetSchema: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.SetSchemaRequest,
-        weft.v1.schemas_pb2.Schema,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    SetSchema: _aio.UnaryUnaryMultiCallable[_schemas_pb2.SetSchemaRequest, _schemas_pb2.Schema]  # type: ignore[assignment]
     """Sets a topic's schema, against which new events are validated. If the topic already has a schema, this adds a
     version, which must satisfy the compatibility mode of the request or, by default, of the topic. Setting the current
     schema again has no effect. SCHEMA_MISMATCH describes an incompatibility and its location. FAILED_PRECONDITION
     means that another client set a schema concurrently.
     """
-
-    ListSchemas: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.ListSchemasRequest,
-        weft.v1.schemas_pb2.ListSchemasResponse,
-    ]
+    ListSchemas: _aio.UnaryUnaryMultiCallable[_schemas_pb2.ListSchemasRequest, _schemas_pb2.ListSchemasResponse]  # type: ignore[assignment]
     """Lists the latest schema of each topic in a namespace. The list is sorted by topic and omits the definitions."""
-
-    DescribeSchema: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.DescribeSchemaRequest,
-        weft.v1.schemas_pb2.Schema,
-    ]
+    DescribeSchema: _aio.UnaryUnaryMultiCallable[_schemas_pb2.DescribeSchemaRequest, _schemas_pb2.Schema]  # type: ignore[assignment]
     """Returns one version of a topic's schema. Fails with NOT_FOUND if it does not exist."""
-
-    DeleteSchema: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.DeleteSchemaRequest,
-        weft.v1.schemas_pb2.DeleteSchemaResponse,
-    ]
+    DeleteSchema: _aio.UnaryUnaryMultiCallable[_schemas_pb2.DeleteSchemaRequest, _schemas_pb2.DeleteSchemaResponse]  # type: ignore[assignment]
     """Deletes all versions of a topic's schema. The topic then accepts any event."""
-
-    CheckSchema: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.schemas_pb2.CheckSchemaRequest,
-        weft.v1.schemas_pb2.CheckSchemaResponse,
-    ]
+    CheckSchema: _aio.UnaryUnaryMultiCallable[_schemas_pb2.CheckSchemaRequest, _schemas_pb2.CheckSchemaResponse]  # type: ignore[assignment]
     """Validates an event or a new schema without storing it. Fails with SCHEMA_MISMATCH if it would be rejected."""
 
-class SchemasServicer(metaclass=abc.ABCMeta):
+class SchemasServicer(metaclass=_abc_1.ABCMeta):
     """Manages topic schemas, which validate event data. A topic without a schema accepts any event. Any node can serve
     these requests.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetSchema(
         self,
-        request: weft.v1.schemas_pb2.SetSchemaRequest,
+        request: _schemas_pb2.SetSchemaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schemas_pb2.Schema, collections.abc.Awaitable[weft.v1.schemas_pb2.Schema]]:
+    ) -> _typing.Union[_schemas_pb2.Schema, _abc.Awaitable[_schemas_pb2.Schema]]:
         """Sets a topic's schema, against which new events are validated. If the topic already has a schema, this adds a
         version, which must satisfy the compatibility mode of the request or, by default, of the topic. Setting the current
         schema again has no effect. SCHEMA_MISMATCH describes an incompatibility and its location. FAILED_PRECONDITION
         means that another client set a schema concurrently.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListSchemas(
         self,
-        request: weft.v1.schemas_pb2.ListSchemasRequest,
+        request: _schemas_pb2.ListSchemasRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schemas_pb2.ListSchemasResponse, collections.abc.Awaitable[weft.v1.schemas_pb2.ListSchemasResponse]]:
+    ) -> _typing.Union[_schemas_pb2.ListSchemasResponse, _abc.Awaitable[_schemas_pb2.ListSchemasResponse]]:
         """Lists the latest schema of each topic in a namespace. The list is sorted by topic and omits the definitions."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeSchema(
         self,
-        request: weft.v1.schemas_pb2.DescribeSchemaRequest,
+        request: _schemas_pb2.DescribeSchemaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schemas_pb2.Schema, collections.abc.Awaitable[weft.v1.schemas_pb2.Schema]]:
+    ) -> _typing.Union[_schemas_pb2.Schema, _abc.Awaitable[_schemas_pb2.Schema]]:
         """Returns one version of a topic's schema. Fails with NOT_FOUND if it does not exist."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteSchema(
         self,
-        request: weft.v1.schemas_pb2.DeleteSchemaRequest,
+        request: _schemas_pb2.DeleteSchemaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schemas_pb2.DeleteSchemaResponse, collections.abc.Awaitable[weft.v1.schemas_pb2.DeleteSchemaResponse]]:
+    ) -> _typing.Union[_schemas_pb2.DeleteSchemaResponse, _abc.Awaitable[_schemas_pb2.DeleteSchemaResponse]]:
         """Deletes all versions of a topic's schema. The topic then accepts any event."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CheckSchema(
         self,
-        request: weft.v1.schemas_pb2.CheckSchemaRequest,
+        request: _schemas_pb2.CheckSchemaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.schemas_pb2.CheckSchemaResponse, collections.abc.Awaitable[weft.v1.schemas_pb2.CheckSchemaResponse]]:
+    ) -> _typing.Union[_schemas_pb2.CheckSchemaResponse, _abc.Awaitable[_schemas_pb2.CheckSchemaResponse]]:
         """Validates an event or a new schema without storing it. Fails with SCHEMA_MISMATCH if it would be rejected."""
 
-def add_SchemasServicer_to_server(servicer: SchemasServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_SchemasServicer_to_server(servicer: SchemasServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

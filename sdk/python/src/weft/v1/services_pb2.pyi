@@ -3,29 +3,29 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from weft.v1 import policies_pb2 as _policies_pb2
+import builtins as _builtins
 import sys
-import typing
-import weft.v1.policies_pb2
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Balance:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _BalanceEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Balance.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _BalanceEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Balance.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     BALANCE_UNSPECIFIED: _Balance.ValueType  # 0
     """For a service, selects the default, LEAST_REQUEST. In ConfigureService, leaves the policy unchanged."""
     BALANCE_LEAST_REQUEST: _Balance.ValueType  # 1
@@ -74,14 +74,14 @@ BALANCE_OWNED: Balance.ValueType  # 6
 """Gives each key exactly one owning instance at a time. Every call needs a key, and reaches the instance with the
 headers `weft-slot` and `weft-epoch`.
 """
-global___Balance = Balance
+Global___Balance: _TypeAlias = Balance  # noqa: Y015
 
 class _ThriftProtocol:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ThriftProtocolEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ThriftProtocol.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ThriftProtocolEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ThriftProtocol.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     THRIFT_PROTOCOL_UNSPECIFIED: _ThriftProtocol.ValueType  # 0
     """In a registration, lets the home node detect the protocol."""
     THRIFT_PROTOCOL_BINARY: _ThriftProtocol.ValueType  # 1
@@ -102,14 +102,14 @@ THRIFT_PROTOCOL_COMPACT: ThriftProtocol.ValueType  # 2
 """TCompactProtocol."""
 THRIFT_PROTOCOL_JSON: ThriftProtocol.ValueType  # 3
 """TJSONProtocol. It cannot be translated, so callers must use it too."""
-global___ThriftProtocol = ThriftProtocol
+Global___ThriftProtocol: _TypeAlias = ThriftProtocol  # noqa: Y015
 
 class _ThriftTransport:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ThriftTransportEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ThriftTransport.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ThriftTransportEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ThriftTransport.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     THRIFT_TRANSPORT_UNSPECIFIED: _ThriftTransport.ValueType  # 0
     """In a registration, lets the home node detect the transport."""
     THRIFT_TRANSPORT_FRAMED: _ThriftTransport.ValueType  # 1
@@ -153,671 +153,737 @@ THRIFT_TRANSPORT_HEADER_ZLIB: ThriftTransport.ValueType  # 8
 """THeaderTransport on TZlibTransport."""
 THRIFT_TRANSPORT_ZLIB_IN_FRAMES: ThriftTransport.ValueType  # 9
 """TZlibTransport on TFramedTransport: the frames contain a zlib stream."""
-global___ThriftTransport = ThriftTransport
+Global___ThriftTransport: _TypeAlias = ThriftTransport  # noqa: Y015
 
-@typing.final
-class Service(google.protobuf.message.Message):
+@_typing.final
+class Service(_message.Message):
     """A service, as stored in the registry. It exists as long as it has an instance or settings of its own."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GRPC_SERVICES_FIELD_NUMBER: builtins.int
-    BALANCE_FIELD_NUMBER: builtins.int
-    IDEMPOTENT_METHODS_FIELD_NUMBER: builtins.int
-    INSTANCES_FIELD_NUMBER: builtins.int
-    INSTANCES_HEALTHY_FIELD_NUMBER: builtins.int
-    CALL_KEYS_FIELD_NUMBER: builtins.int
-    DESCRIPTORS_BYTES_FIELD_NUMBER: builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    ONEWAY_METHODS_FIELD_NUMBER: builtins.int
-    POLICIES_FIELD_NUMBER: builtins.int
-    RETAINED_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GRPC_SERVICES_FIELD_NUMBER: _builtins.int
+    BALANCE_FIELD_NUMBER: _builtins.int
+    IDEMPOTENT_METHODS_FIELD_NUMBER: _builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    INSTANCES_HEALTHY_FIELD_NUMBER: _builtins.int
+    CALL_KEYS_FIELD_NUMBER: _builtins.int
+    DESCRIPTORS_BYTES_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    ONEWAY_METHODS_FIELD_NUMBER: _builtins.int
+    POLICIES_FIELD_NUMBER: _builtins.int
+    RETAINED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """1 to 255 characters. A gRPC service uses its full name ("shop.Cart") or an alias ("shop"). A Thrift service uses
     "thrift:" and its IDL name ("thrift:Cart"). An HTTP service uses "http:" and any name ("http:shop").
     """
-    namespace: builtins.str
+    namespace: _builtins.str
     """The service's namespace; "default" unless another was specified."""
-    balance: global___Balance.ValueType
-    instances: builtins.int
-    instances_healthy: builtins.int
-    descriptors_bytes: builtins.int
+    balance: Global___Balance.ValueType
+    instances: _builtins.int
+    instances_healthy: _builtins.int
+    descriptors_bytes: _builtins.int
     """Size of the registered descriptors in bytes. If 0, descriptors are fetched from the instances by reflection."""
-    timeout_ms: builtins.int
+    timeout_ms: _builtins.int
     """Timeout for calls whose client sets no deadline, in milliseconds. 0 means that the service sets no timeout."""
-    retained: builtins.bool
+    retained: _builtins.bool
     """Whether the service exists even without instances and settings, because its last change had `create` set."""
-    @property
-    def grpc_services(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def grpc_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a gRPC service, the full service names that calls may use; without an alias, only `name`. Empty for a Thrift
         service. For an HTTP service, its routes by host and path prefix, such as "http://shop.example/cart", where "*"
         matches any host.
         """
 
-    @property
-    def idempotent_methods(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def idempotent_methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Methods that are safe to run more than once per call, such as "shop.Cart/Get" or "thrift:Cart/get". "shop.Cart/*"
         matches all methods of the service.
         """
 
-    @property
-    def call_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def call_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Where to find the routing key of a call. For Thrift methods, use the field IDs of the IDL: "thrift:Cart/get=1" is
         argument 1, and "thrift:Cart/put=2.1" is field 1 of the struct in argument 2. Strings, binaries, numbers, booleans
         and UUIDs can be keys. For HTTP services, use "http:shop=header:x-user" for a header or "http:shop=path:2" for the
         second path segment.
         """
 
-    @property
-    def oneway_methods(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def oneway_methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Thrift methods that have no response even if a client sends them with message type CALL, as Go clients do:
         "thrift:Cart/note".
         """
 
-    @property
-    def policies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[weft.v1.policies_pb2.Policy]:
+    @_builtins.property
+    def policies(self) -> _containers.RepeatedCompositeFieldContainer[_policies_pb2.Policy]:
         """Call settings, sorted by `method`, so that those of the whole service come first."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        namespace: builtins.str = ...,
-        grpc_services: collections.abc.Iterable[builtins.str] | None = ...,
-        balance: global___Balance.ValueType = ...,
-        idempotent_methods: collections.abc.Iterable[builtins.str] | None = ...,
-        instances: builtins.int = ...,
-        instances_healthy: builtins.int = ...,
-        call_keys: collections.abc.Iterable[builtins.str] | None = ...,
-        descriptors_bytes: builtins.int = ...,
-        timeout_ms: builtins.int = ...,
-        oneway_methods: collections.abc.Iterable[builtins.str] | None = ...,
-        policies: collections.abc.Iterable[weft.v1.policies_pb2.Policy] | None = ...,
-        retained: builtins.bool = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        grpc_services: _abc.Iterable[_builtins.str] | None = ...,
+        balance: Global___Balance.ValueType = ...,
+        idempotent_methods: _abc.Iterable[_builtins.str] | None = ...,
+        instances: _builtins.int = ...,
+        instances_healthy: _builtins.int = ...,
+        call_keys: _abc.Iterable[_builtins.str] | None = ...,
+        descriptors_bytes: _builtins.int = ...,
+        timeout_ms: _builtins.int = ...,
+        oneway_methods: _abc.Iterable[_builtins.str] | None = ...,
+        policies: _abc.Iterable[_policies_pb2.Policy] | None = ...,
+        retained: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["balance", b"balance", "call_keys", b"call_keys", "descriptors_bytes", b"descriptors_bytes", "grpc_services", b"grpc_services", "idempotent_methods", b"idempotent_methods", "instances", b"instances", "instances_healthy", b"instances_healthy", "name", b"name", "namespace", b"namespace", "oneway_methods", b"oneway_methods", "policies", b"policies", "retained", b"retained", "timeout_ms", b"timeout_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance", b"balance", "call_keys", b"call_keys", "descriptors_bytes", b"descriptors_bytes", "grpc_services", b"grpc_services", "idempotent_methods", b"idempotent_methods", "instances", b"instances", "instances_healthy", b"instances_healthy", "name", b"name", "namespace", b"namespace", "oneway_methods", b"oneway_methods", "policies", b"policies", "retained", b"retained", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Service = Service
+Global___Service: _TypeAlias = Service  # noqa: Y015
 
-@typing.final
-class HealthCheck(google.protobuf.message.Message):
+@_typing.final
+class HealthCheck(_message.Message):
     """The health check that the home node runs against an instance."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GRPC_SERVICE_FIELD_NUMBER: builtins.int
-    TCP_FIELD_NUMBER: builtins.int
-    HTTP_PATH_FIELD_NUMBER: builtins.int
-    THRIFT_METHOD_FIELD_NUMBER: builtins.int
-    INTERVAL_MS_FIELD_NUMBER: builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    UNHEALTHY_AFTER_FIELD_NUMBER: builtins.int
-    HEALTHY_AFTER_FIELD_NUMBER: builtins.int
-    grpc_service: builtins.str
+    GRPC_SERVICE_FIELD_NUMBER: _builtins.int
+    TCP_FIELD_NUMBER: _builtins.int
+    HTTP_PATH_FIELD_NUMBER: _builtins.int
+    THRIFT_METHOD_FIELD_NUMBER: _builtins.int
+    INTERVAL_MS_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    UNHEALTHY_AFTER_FIELD_NUMBER: _builtins.int
+    HEALTHY_AFTER_FIELD_NUMBER: _builtins.int
+    grpc_service: _builtins.str
     """Calls grpc.health.v1.Health/Check with this service name. An empty name checks the whole server."""
-    tcp: builtins.bool
+    tcp: _builtins.bool
     """Passes if a TCP connection can be opened."""
-    http_path: builtins.str
+    http_path: _builtins.str
     """Passes if a GET of this path, such as "/healthz", returns a status from 200 to 399."""
-    thrift_method: builtins.str
+    thrift_method: _builtins.str
     """Thrift instances only: calls this method without arguments, and passes on any response other than a
     TApplicationException.
     """
-    interval_ms: builtins.int
+    interval_ms: _builtins.int
     """Interval between checks, in milliseconds: 100 to 3,600,000. 0 selects the default, 2,000."""
-    timeout_ms: builtins.int
+    timeout_ms: _builtins.int
     """Timeout of one check, in milliseconds: at most the interval. 0 selects the default, 1,000 or the interval if that
     is shorter.
     """
-    unhealthy_after: builtins.int
+    unhealthy_after: _builtins.int
     """Number of consecutive failures that mark the instance unhealthy: 1 to 100. 0 selects the default, 2."""
-    healthy_after: builtins.int
+    healthy_after: _builtins.int
     """Number of consecutive successes that mark the instance healthy again: 1 to 100. 0 selects the default, 1."""
     def __init__(
         self,
         *,
-        grpc_service: builtins.str = ...,
-        tcp: builtins.bool = ...,
-        http_path: builtins.str = ...,
-        thrift_method: builtins.str = ...,
-        interval_ms: builtins.int = ...,
-        timeout_ms: builtins.int = ...,
-        unhealthy_after: builtins.int = ...,
-        healthy_after: builtins.int = ...,
+        grpc_service: _builtins.str = ...,
+        tcp: _builtins.bool = ...,
+        http_path: _builtins.str = ...,
+        thrift_method: _builtins.str = ...,
+        interval_ms: _builtins.int = ...,
+        timeout_ms: _builtins.int = ...,
+        unhealthy_after: _builtins.int = ...,
+        healthy_after: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["grpc_service", b"grpc_service", "http_path", b"http_path", "kind", b"kind", "tcp", b"tcp", "thrift_method", b"thrift_method"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["grpc_service", b"grpc_service", "healthy_after", b"healthy_after", "http_path", b"http_path", "interval_ms", b"interval_ms", "kind", b"kind", "tcp", b"tcp", "thrift_method", b"thrift_method", "timeout_ms", b"timeout_ms", "unhealthy_after", b"unhealthy_after"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["grpc_service", "tcp", "http_path", "thrift_method"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["grpc_service", b"grpc_service", "http_path", b"http_path", "kind", b"kind", "tcp", b"tcp", "thrift_method", b"thrift_method"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grpc_service", b"grpc_service", "healthy_after", b"healthy_after", "http_path", b"http_path", "interval_ms", b"interval_ms", "kind", b"kind", "tcp", b"tcp", "thrift_method", b"thrift_method", "timeout_ms", b"timeout_ms", "unhealthy_after", b"unhealthy_after"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["grpc_service", "tcp", "http_path", "thrift_method"]  # noqa: Y015
+    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
-global___HealthCheck = HealthCheck
+Global___HealthCheck: _TypeAlias = HealthCheck  # noqa: Y015
 
-@typing.final
-class ThriftInstance(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ThriftInstance(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PROTOCOL_FIELD_NUMBER: builtins.int
-    TRANSPORT_FIELD_NUMBER: builtins.int
-    HTTP_PATH_FIELD_NUMBER: builtins.int
-    MULTIPLEXED_FIELD_NUMBER: builtins.int
-    protocol: global___ThriftProtocol.ValueType
-    transport: global___ThriftTransport.ValueType
-    http_path: builtins.str
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    TRANSPORT_FIELD_NUMBER: _builtins.int
+    HTTP_PATH_FIELD_NUMBER: _builtins.int
+    MULTIPLEXED_FIELD_NUMBER: _builtins.int
+    protocol: Global___ThriftProtocol.ValueType
+    transport: Global___ThriftTransport.ValueType
+    http_path: _builtins.str
     """With an HTTP transport, the request path. Defaults to "/"."""
-    multiplexed: builtins.bool
+    multiplexed: _builtins.bool
     """Whether the instance uses a TMultiplexedProcessor, so that calls name both the service and the method."""
     def __init__(
         self,
         *,
-        protocol: global___ThriftProtocol.ValueType = ...,
-        transport: global___ThriftTransport.ValueType = ...,
-        http_path: builtins.str = ...,
-        multiplexed: builtins.bool = ...,
+        protocol: Global___ThriftProtocol.ValueType = ...,
+        transport: Global___ThriftTransport.ValueType = ...,
+        http_path: _builtins.str = ...,
+        multiplexed: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["http_path", b"http_path", "multiplexed", b"multiplexed", "protocol", b"protocol", "transport", b"transport"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["http_path", b"http_path", "multiplexed", b"multiplexed", "protocol", b"protocol", "transport", b"transport"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ThriftInstance = ThriftInstance
+Global___ThriftInstance: _TypeAlias = ThriftInstance  # noqa: Y015
 
-@typing.final
-class RegisterInstanceRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RegisterInstanceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class MetadataEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    GRPC_SERVICES_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    TLS_FIELD_NUMBER: builtins.int
-    TLS_CA_PEM_FIELD_NUMBER: builtins.int
-    TLS_NAME_FIELD_NUMBER: builtins.int
-    WEIGHT_FIELD_NUMBER: builtins.int
-    ZONE_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    CHECK_FIELD_NUMBER: builtins.int
-    TTL_MS_FIELD_NUMBER: builtins.int
-    THRIFT_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GRPC_SERVICES_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    TLS_FIELD_NUMBER: _builtins.int
+    TLS_CA_PEM_FIELD_NUMBER: _builtins.int
+    TLS_NAME_FIELD_NUMBER: _builtins.int
+    WEIGHT_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    CHECK_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    THRIFT_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """A full gRPC service name, or an alias if `grpc_services` is set. Use "thrift:NAME" for a Thrift service and
     "http:NAME" for an HTTP service.
     """
-    namespace: builtins.str
-    address: builtins.str
+    namespace: _builtins.str
+    address: _builtins.str
     """The instance's host:port, as reachable from the home node."""
-    tls: builtins.bool
+    tls: _builtins.bool
     """Whether to connect to the instance with TLS."""
-    tls_ca_pem: builtins.str
+    tls_ca_pem: _builtins.str
     """With TLS, the CA certificates that may sign the instance's certificate, in PEM. Defaults to the node's
     `calls.tls_ca`.
     """
-    tls_name: builtins.str
+    tls_name: _builtins.str
     """With TLS, the name expected in the instance's certificate. Defaults to the host of `address`."""
-    weight: builtins.int
+    weight: _builtins.int
     """Relative share of calls: 1 to 10,000. 0 selects the default, 100."""
-    zone: builtins.str
+    zone: _builtins.str
     """The instance's zone. Defaults to the home node's zone."""
-    ttl_ms: builtins.int
+    ttl_ms: _builtins.int
     """Lease duration in milliseconds: 1,000 to 3,600,000. The instance is deregistered unless it is renewed within this
     time. With 0 it has no lease: it stays until it is deregistered, and only its health check determines whether it
     receives calls.
     """
-    @property
-    def grpc_services(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def grpc_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """With an alias, the full gRPC service names that this instance serves. For an HTTP service, routes such as
         "http://shop.example/cart" or "http://*/cart". Routes apply to all instances and are added to the service's
         existing routes. If none are given, an existing service keeps its routes and a new one gets "http://*/NAME".
         """
 
-    @property
-    def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Labels that select the instance for subsets: at most 64 entries and 16 KiB in total."""
 
-    @property
-    def check(self) -> global___HealthCheck:
+    @_builtins.property
+    def check(self) -> Global___HealthCheck:
         """The health check. Defaults to a TCP connection every 2 seconds."""
 
-    @property
-    def thrift(self) -> global___ThriftInstance:
+    @_builtins.property
+    def thrift(self) -> Global___ThriftInstance:
         """Thrift services only. If absent, the home node detects the protocol and transport on the first call."""
 
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        grpc_services: collections.abc.Iterable[builtins.str] | None = ...,
-        address: builtins.str = ...,
-        tls: builtins.bool = ...,
-        tls_ca_pem: builtins.str = ...,
-        tls_name: builtins.str = ...,
-        weight: builtins.int = ...,
-        zone: builtins.str = ...,
-        metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        check: global___HealthCheck | None = ...,
-        ttl_ms: builtins.int = ...,
-        thrift: global___ThriftInstance | None = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        grpc_services: _abc.Iterable[_builtins.str] | None = ...,
+        address: _builtins.str = ...,
+        tls: _builtins.bool = ...,
+        tls_ca_pem: _builtins.str = ...,
+        tls_name: _builtins.str = ...,
+        weight: _builtins.int = ...,
+        zone: _builtins.str = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        check: Global___HealthCheck | None = ...,
+        ttl_ms: _builtins.int = ...,
+        thrift: Global___ThriftInstance | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["check", b"check", "thrift", b"thrift"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "check", b"check", "grpc_services", b"grpc_services", "metadata", b"metadata", "namespace", b"namespace", "service", b"service", "thrift", b"thrift", "tls", b"tls", "tls_ca_pem", b"tls_ca_pem", "tls_name", b"tls_name", "ttl_ms", b"ttl_ms", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "thrift", b"thrift"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "check", b"check", "grpc_services", b"grpc_services", "metadata", b"metadata", "namespace", b"namespace", "service", b"service", "thrift", b"thrift", "tls", b"tls", "tls_ca_pem", b"tls_ca_pem", "tls_name", b"tls_name", "ttl_ms", b"ttl_ms", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RegisterInstanceRequest = RegisterInstanceRequest
+Global___RegisterInstanceRequest: _TypeAlias = RegisterInstanceRequest  # noqa: Y015
 
-@typing.final
-class RegisterInstanceResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RegisterInstanceResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INSTANCE_FIELD_NUMBER: builtins.int
-    HOME_FIELD_NUMBER: builtins.int
-    TTL_MS_FIELD_NUMBER: builtins.int
-    HEALTHY_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    instance: builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    HOME_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    HEALTHY_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    instance: _builtins.int
     """The instance ID. Never 0 and never reused."""
-    home: builtins.str
+    home: _builtins.str
     """Name of the home node."""
-    ttl_ms: builtins.int
+    ttl_ms: _builtins.int
     """Lease duration in milliseconds; 0 if the instance has no lease."""
-    healthy: builtins.bool
+    healthy: _builtins.bool
     """Whether the instance passed its health check. If so, it now receives calls."""
-    reason: builtins.str
+    reason: _builtins.str
     """If the instance is unhealthy, the reason; it is checked again soon. If it is healthy, this is empty or a warning,
     for example that it is registered as a gRPC service but does not serve gRPC.
     """
     def __init__(
         self,
         *,
-        instance: builtins.int = ...,
-        home: builtins.str = ...,
-        ttl_ms: builtins.int = ...,
-        healthy: builtins.bool = ...,
-        reason: builtins.str = ...,
+        instance: _builtins.int = ...,
+        home: _builtins.str = ...,
+        ttl_ms: _builtins.int = ...,
+        healthy: _builtins.bool = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["healthy", b"healthy", "home", b"home", "instance", b"instance", "reason", b"reason", "ttl_ms", b"ttl_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["healthy", b"healthy", "home", b"home", "instance", b"instance", "reason", b"reason", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RegisterInstanceResponse = RegisterInstanceResponse
+Global___RegisterInstanceResponse: _TypeAlias = RegisterInstanceResponse  # noqa: Y015
 
-@typing.final
-class RenewInstanceRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RenewInstanceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INSTANCE_FIELD_NUMBER: builtins.int
-    instance: builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    instance: _builtins.int
     def __init__(
         self,
         *,
-        instance: builtins.int = ...,
+        instance: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance", b"instance"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewInstanceRequest = RenewInstanceRequest
+Global___RenewInstanceRequest: _TypeAlias = RenewInstanceRequest  # noqa: Y015
 
-@typing.final
-class RenewInstanceResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class RenewInstanceResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TTL_MS_FIELD_NUMBER: builtins.int
-    ttl_ms: builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    ttl_ms: _builtins.int
     def __init__(
         self,
         *,
-        ttl_ms: builtins.int = ...,
+        ttl_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ttl_ms", b"ttl_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ttl_ms", b"ttl_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewInstanceResponse = RenewInstanceResponse
+Global___RenewInstanceResponse: _TypeAlias = RenewInstanceResponse  # noqa: Y015
 
-@typing.final
-class DeregisterInstanceRequest(google.protobuf.message.Message):
+@_typing.final
+class DeregisterInstanceRequest(_message.Message):
     """Identifies the instance either by its ID or by its service and address."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INSTANCE_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    instance: builtins.int
-    service: builtins.str
-    namespace: builtins.str
-    address: builtins.str
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    instance: _builtins.int
+    service: _builtins.str
+    namespace: _builtins.str
+    address: _builtins.str
     def __init__(
         self,
         *,
-        instance: builtins.int = ...,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        address: builtins.str = ...,
+        instance: _builtins.int = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "instance", b"instance", "namespace", b"namespace", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "instance", b"instance", "namespace", b"namespace", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeregisterInstanceRequest = DeregisterInstanceRequest
+Global___DeregisterInstanceRequest: _TypeAlias = DeregisterInstanceRequest  # noqa: Y015
 
-@typing.final
-class DeregisterInstanceResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DeregisterInstanceResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeregisterInstanceResponse = DeregisterInstanceResponse
+Global___DeregisterInstanceResponse: _TypeAlias = DeregisterInstanceResponse  # noqa: Y015
 
-@typing.final
-class ConfigureServiceRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ConfigureServiceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    BALANCE_FIELD_NUMBER: builtins.int
-    IDEMPOTENT_METHODS_FIELD_NUMBER: builtins.int
-    SET_IDEMPOTENT_METHODS_FIELD_NUMBER: builtins.int
-    CALL_KEYS_FIELD_NUMBER: builtins.int
-    SET_CALL_KEYS_FIELD_NUMBER: builtins.int
-    ROUTES_FIELD_NUMBER: builtins.int
-    SET_ROUTES_FIELD_NUMBER: builtins.int
-    DESCRIPTORS_FIELD_NUMBER: builtins.int
-    SET_DESCRIPTORS_FIELD_NUMBER: builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    ONEWAY_METHODS_FIELD_NUMBER: builtins.int
-    SET_ONEWAY_METHODS_FIELD_NUMBER: builtins.int
-    POLICIES_FIELD_NUMBER: builtins.int
-    SET_POLICIES_FIELD_NUMBER: builtins.int
-    POLICY_FIELD_NUMBER: builtins.int
-    POLICY_FIELDS_FIELD_NUMBER: builtins.int
-    CREATE_FIELD_NUMBER: builtins.int
-    ALLOW_EMPTY_SUBSETS_FIELD_NUMBER: builtins.int
-    GRPC_SERVICES_FIELD_NUMBER: builtins.int
-    service: builtins.str
-    namespace: builtins.str
-    balance: global___Balance.ValueType
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    BALANCE_FIELD_NUMBER: _builtins.int
+    IDEMPOTENT_METHODS_FIELD_NUMBER: _builtins.int
+    SET_IDEMPOTENT_METHODS_FIELD_NUMBER: _builtins.int
+    CALL_KEYS_FIELD_NUMBER: _builtins.int
+    SET_CALL_KEYS_FIELD_NUMBER: _builtins.int
+    ROUTES_FIELD_NUMBER: _builtins.int
+    SET_ROUTES_FIELD_NUMBER: _builtins.int
+    DESCRIPTORS_FIELD_NUMBER: _builtins.int
+    SET_DESCRIPTORS_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    ONEWAY_METHODS_FIELD_NUMBER: _builtins.int
+    SET_ONEWAY_METHODS_FIELD_NUMBER: _builtins.int
+    POLICIES_FIELD_NUMBER: _builtins.int
+    SET_POLICIES_FIELD_NUMBER: _builtins.int
+    POLICY_FIELD_NUMBER: _builtins.int
+    POLICY_FIELDS_FIELD_NUMBER: _builtins.int
+    CREATE_FIELD_NUMBER: _builtins.int
+    ALLOW_EMPTY_SUBSETS_FIELD_NUMBER: _builtins.int
+    GRPC_SERVICES_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    namespace: _builtins.str
+    balance: Global___Balance.ValueType
     """UNSPECIFIED leaves the policy unchanged."""
-    set_idempotent_methods: builtins.bool
-    set_call_keys: builtins.bool
-    set_routes: builtins.bool
-    descriptors: builtins.bytes
+    set_idempotent_methods: _builtins.bool
+    set_call_keys: _builtins.bool
+    set_routes: _builtins.bool
+    descriptors: _builtins.bytes
     """gRPC services only: a google.protobuf.FileDescriptorSet with all imports, as written by
     `protoc --include_imports --descriptor_set_out`, of at most 128 KiB. It is used for reflection and JSON calls, so
     the instances do not need to support reflection. Replaces the descriptors if `set_descriptors` is true. If empty,
     descriptors are fetched from the instances.
     """
-    set_descriptors: builtins.bool
-    timeout_ms: builtins.int
+    set_descriptors: _builtins.bool
+    timeout_ms: _builtins.int
     """Timeout for calls whose client sets no deadline, in milliseconds. 0 removes the timeout. If absent, it is left
     unchanged.
     """
-    set_oneway_methods: builtins.bool
-    set_policies: builtins.bool
-    create: builtins.bool
+    set_oneway_methods: _builtins.bool
+    set_policies: _builtins.bool
+    create: _builtins.bool
     """Creates the service if it does not exist, so that it can be configured before its first instance registers, and
     sets `Service.retained`.
     """
-    allow_empty_subsets: builtins.bool
+    allow_empty_subsets: _builtins.bool
     """Accepts new subsets that match no registered instance. `create` implies this for a service without instances."""
-    @property
-    def idempotent_methods(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def idempotent_methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces the list if `set_idempotent_methods` is true."""
 
-    @property
-    def call_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def call_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces the list if `set_call_keys` is true."""
 
-    @property
-    def routes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def routes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """HTTP services only: routes such as "http://shop.example/cart" or "http://*/cart". Replaces the routes if
         `set_routes` is true. An empty list selects "http://*/NAME".
         """
 
-    @property
-    def oneway_methods(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def oneway_methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Thrift services only. Replaces the list if `set_oneway_methods` is true."""
 
-    @property
-    def policies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[weft.v1.policies_pb2.Policy]:
+    @_builtins.property
+    def policies(self) -> _containers.RepeatedCompositeFieldContainer[_policies_pb2.Policy]:
         """Replaces all policies if `set_policies` is true. Applied before `policy`."""
 
-    @property
-    def policy(self) -> weft.v1.policies_pb2.Policy:
+    @_builtins.property
+    def policy(self) -> _policies_pb2.Policy:
         """Changes the policy for `policy.method`: the fields that `policy_fields` names are replaced, or cleared if absent."""
 
-    @property
-    def policy_fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def policy_fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Field names of Policy, such as "split", or of one of its sections, such as "retry.attempts_max". "*" names all."""
 
-    @property
-    def grpc_services(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def grpc_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """gRPC services only: full service names to add to an alias, as a registration does."""
 
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        balance: global___Balance.ValueType = ...,
-        idempotent_methods: collections.abc.Iterable[builtins.str] | None = ...,
-        set_idempotent_methods: builtins.bool = ...,
-        call_keys: collections.abc.Iterable[builtins.str] | None = ...,
-        set_call_keys: builtins.bool = ...,
-        routes: collections.abc.Iterable[builtins.str] | None = ...,
-        set_routes: builtins.bool = ...,
-        descriptors: builtins.bytes = ...,
-        set_descriptors: builtins.bool = ...,
-        timeout_ms: builtins.int | None = ...,
-        oneway_methods: collections.abc.Iterable[builtins.str] | None = ...,
-        set_oneway_methods: builtins.bool = ...,
-        policies: collections.abc.Iterable[weft.v1.policies_pb2.Policy] | None = ...,
-        set_policies: builtins.bool = ...,
-        policy: weft.v1.policies_pb2.Policy | None = ...,
-        policy_fields: collections.abc.Iterable[builtins.str] | None = ...,
-        create: builtins.bool = ...,
-        allow_empty_subsets: builtins.bool = ...,
-        grpc_services: collections.abc.Iterable[builtins.str] | None = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        balance: Global___Balance.ValueType = ...,
+        idempotent_methods: _abc.Iterable[_builtins.str] | None = ...,
+        set_idempotent_methods: _builtins.bool = ...,
+        call_keys: _abc.Iterable[_builtins.str] | None = ...,
+        set_call_keys: _builtins.bool = ...,
+        routes: _abc.Iterable[_builtins.str] | None = ...,
+        set_routes: _builtins.bool = ...,
+        descriptors: _builtins.bytes = ...,
+        set_descriptors: _builtins.bool = ...,
+        timeout_ms: _builtins.int | None = ...,
+        oneway_methods: _abc.Iterable[_builtins.str] | None = ...,
+        set_oneway_methods: _builtins.bool = ...,
+        policies: _abc.Iterable[_policies_pb2.Policy] | None = ...,
+        set_policies: _builtins.bool = ...,
+        policy: _policies_pb2.Policy | None = ...,
+        policy_fields: _abc.Iterable[_builtins.str] | None = ...,
+        create: _builtins.bool = ...,
+        allow_empty_subsets: _builtins.bool = ...,
+        grpc_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_timeout_ms", b"_timeout_ms", "policy", b"policy", "timeout_ms", b"timeout_ms"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_timeout_ms", b"_timeout_ms", "allow_empty_subsets", b"allow_empty_subsets", "balance", b"balance", "call_keys", b"call_keys", "create", b"create", "descriptors", b"descriptors", "grpc_services", b"grpc_services", "idempotent_methods", b"idempotent_methods", "namespace", b"namespace", "oneway_methods", b"oneway_methods", "policies", b"policies", "policy", b"policy", "policy_fields", b"policy_fields", "routes", b"routes", "service", b"service", "set_call_keys", b"set_call_keys", "set_descriptors", b"set_descriptors", "set_idempotent_methods", b"set_idempotent_methods", "set_oneway_methods", b"set_oneway_methods", "set_policies", b"set_policies", "set_routes", b"set_routes", "timeout_ms", b"timeout_ms"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_timeout_ms", b"_timeout_ms"]) -> typing.Literal["timeout_ms"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_timeout_ms", b"_timeout_ms", "policy", b"policy", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_timeout_ms", b"_timeout_ms", "allow_empty_subsets", b"allow_empty_subsets", "balance", b"balance", "call_keys", b"call_keys", "create", b"create", "descriptors", b"descriptors", "grpc_services", b"grpc_services", "idempotent_methods", b"idempotent_methods", "namespace", b"namespace", "oneway_methods", b"oneway_methods", "policies", b"policies", "policy", b"policy", "policy_fields", b"policy_fields", "routes", b"routes", "service", b"service", "set_call_keys", b"set_call_keys", "set_descriptors", b"set_descriptors", "set_idempotent_methods", b"set_idempotent_methods", "set_oneway_methods", b"set_oneway_methods", "set_policies", b"set_policies", "set_routes", b"set_routes", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__timeout_ms: _TypeAlias = _typing.Literal["timeout_ms"]  # noqa: Y015
+    _WhichOneofArgType__timeout_ms: _TypeAlias = _typing.Literal["_timeout_ms", b"_timeout_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__timeout_ms) -> _WhichOneofReturnType__timeout_ms | None: ...
 
-global___ConfigureServiceRequest = ConfigureServiceRequest
+Global___ConfigureServiceRequest: _TypeAlias = ConfigureServiceRequest  # noqa: Y015
 
-@typing.final
-class ListServicesRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListServicesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    PAGE_SIZE_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
     """The namespace to list, or `*` for all namespaces."""
-    page_size: builtins.int
+    page_size: _builtins.int
     """Maximum number of results. 0, the default, returns all of them."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response; empty for the first page."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        page_size: builtins.int = ...,
-        page_token: builtins.str = ...,
+        namespace: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListServicesRequest = ListServicesRequest
+Global___ListServicesRequest: _TypeAlias = ListServicesRequest  # noqa: Y015
 
-@typing.final
-class ListServicesResponse(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListServicesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    SERVICES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """The `page_token` of the next page; empty on the last page."""
-    @property
-    def services(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Service]: ...
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___Service]: ...
     def __init__(
         self,
         *,
-        services: collections.abc.Iterable[global___Service] | None = ...,
-        next_page_token: builtins.str = ...,
+        services: _abc.Iterable[Global___Service] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "services", b"services"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListServicesResponse = ListServicesResponse
+Global___ListServicesResponse: _TypeAlias = ListServicesResponse  # noqa: Y015
 
-@typing.final
-class DescribeServiceRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class DescribeServiceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    WITH_DESCRIPTORS_FIELD_NUMBER: builtins.int
-    service: builtins.str
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    WITH_DESCRIPTORS_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
     """The service's name, or one of its gRPC service names."""
-    namespace: builtins.str
-    with_descriptors: builtins.bool
+    namespace: _builtins.str
+    with_descriptors: _builtins.bool
     """Also returns the registered descriptors. Requires permission to call the service."""
     def __init__(
         self,
         *,
-        service: builtins.str = ...,
-        namespace: builtins.str = ...,
-        with_descriptors: builtins.bool = ...,
+        service: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        with_descriptors: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "service", b"service", "with_descriptors", b"with_descriptors"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "service", b"service", "with_descriptors", b"with_descriptors"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DescribeServiceRequest = DescribeServiceRequest
+Global___DescribeServiceRequest: _TypeAlias = DescribeServiceRequest  # noqa: Y015
 
-@typing.final
-class ServiceDescription(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ServiceDescription(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICE_FIELD_NUMBER: builtins.int
-    INSTANCES_FIELD_NUMBER: builtins.int
-    DESCRIPTORS_FIELD_NUMBER: builtins.int
-    THRIFT_SESSIONS_FIELD_NUMBER: builtins.int
-    descriptors: builtins.bytes
+    SERVICE_FIELD_NUMBER: _builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    DESCRIPTORS_FIELD_NUMBER: _builtins.int
+    THRIFT_SESSIONS_FIELD_NUMBER: _builtins.int
+    descriptors: _builtins.bytes
     """The registered google.protobuf.FileDescriptorSet, if requested. Empty if none is registered."""
-    thrift_sessions: builtins.bool
+    thrift_sessions: _builtins.bool
     """Thrift services: whether each client connection gets its own server connection. Otherwise each call is balanced."""
-    @property
-    def service(self) -> global___Service: ...
-    @property
-    def instances(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Instance]: ...
+    @_builtins.property
+    def service(self) -> Global___Service: ...
+    @_builtins.property
+    def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___Instance]: ...
     def __init__(
         self,
         *,
-        service: global___Service | None = ...,
-        instances: collections.abc.Iterable[global___Instance] | None = ...,
-        descriptors: builtins.bytes = ...,
-        thrift_sessions: builtins.bool = ...,
+        service: Global___Service | None = ...,
+        instances: _abc.Iterable[Global___Instance] | None = ...,
+        descriptors: _builtins.bytes = ...,
+        thrift_sessions: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["service", b"service"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["descriptors", b"descriptors", "instances", b"instances", "service", b"service", "thrift_sessions", b"thrift_sessions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["descriptors", b"descriptors", "instances", b"instances", "service", b"service", "thrift_sessions", b"thrift_sessions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ServiceDescription = ServiceDescription
+Global___ServiceDescription: _TypeAlias = ServiceDescription  # noqa: Y015
 
-@typing.final
-class Instance(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class Instance(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class MetadataEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class MetadataEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    TLS_FIELD_NUMBER: builtins.int
-    WEIGHT_FIELD_NUMBER: builtins.int
-    ZONE_FIELD_NUMBER: builtins.int
-    METADATA_FIELD_NUMBER: builtins.int
-    HOME_FIELD_NUMBER: builtins.int
-    HEALTHY_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    REGISTERED_MS_FIELD_NUMBER: builtins.int
-    CHECK_FIELD_NUMBER: builtins.int
-    TTL_MS_FIELD_NUMBER: builtins.int
-    THRIFT_FIELD_NUMBER: builtins.int
-    HEALTH_SINCE_MS_FIELD_NUMBER: builtins.int
-    BUSY_FIELD_NUMBER: builtins.int
-    DRAINING_FIELD_NUMBER: builtins.int
-    id: builtins.int
-    address: builtins.str
-    tls: builtins.bool
-    weight: builtins.int
-    zone: builtins.str
-    home: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    TLS_FIELD_NUMBER: _builtins.int
+    WEIGHT_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    METADATA_FIELD_NUMBER: _builtins.int
+    HOME_FIELD_NUMBER: _builtins.int
+    HEALTHY_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    REGISTERED_MS_FIELD_NUMBER: _builtins.int
+    CHECK_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    THRIFT_FIELD_NUMBER: _builtins.int
+    HEALTH_SINCE_MS_FIELD_NUMBER: _builtins.int
+    BUSY_FIELD_NUMBER: _builtins.int
+    DRAINING_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    address: _builtins.str
+    tls: _builtins.bool
+    weight: _builtins.int
+    zone: _builtins.str
+    home: _builtins.str
     """Name of the home node."""
-    healthy: builtins.bool
+    healthy: _builtins.bool
     """Whether the instance can receive calls: it passes its health check and its home node is reachable."""
-    reason: builtins.str
+    reason: _builtins.str
     """Why the instance is unhealthy. For a healthy instance, see `RegisterInstanceResponse.reason`."""
-    registered_ms: builtins.int
-    ttl_ms: builtins.int
+    registered_ms: _builtins.int
+    ttl_ms: _builtins.int
     """Lease duration in milliseconds; 0 if the instance has no lease."""
-    health_since_ms: builtins.int
+    health_since_ms: _builtins.int
     """When the health status last changed, as Unix time in milliseconds; 0 if unknown."""
-    busy: builtins.bool
+    busy: _builtins.bool
     """Whether its health checks connect but time out. A busy instance is not `healthy`, but receives the calls for which
     no healthy instance is eligible.
     """
-    draining: builtins.bool
+    draining: _builtins.bool
     """Whether it is shutting down, as the metadata key `weft.draining` declares. It receives calls as a busy one does."""
-    @property
-    def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]: ...
-    @property
-    def check(self) -> global___HealthCheck:
+    @_builtins.property
+    def metadata(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def check(self) -> Global___HealthCheck:
         """The health check that its home node runs."""
 
-    @property
-    def thrift(self) -> global___ThriftInstance:
+    @_builtins.property
+    def thrift(self) -> Global___ThriftInstance:
         """The protocol and transport of a Thrift instance."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        address: builtins.str = ...,
-        tls: builtins.bool = ...,
-        weight: builtins.int = ...,
-        zone: builtins.str = ...,
-        metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        home: builtins.str = ...,
-        healthy: builtins.bool = ...,
-        reason: builtins.str = ...,
-        registered_ms: builtins.int = ...,
-        check: global___HealthCheck | None = ...,
-        ttl_ms: builtins.int = ...,
-        thrift: global___ThriftInstance | None = ...,
-        health_since_ms: builtins.int = ...,
-        busy: builtins.bool = ...,
-        draining: builtins.bool = ...,
+        id: _builtins.int = ...,
+        address: _builtins.str = ...,
+        tls: _builtins.bool = ...,
+        weight: _builtins.int = ...,
+        zone: _builtins.str = ...,
+        metadata: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        home: _builtins.str = ...,
+        healthy: _builtins.bool = ...,
+        reason: _builtins.str = ...,
+        registered_ms: _builtins.int = ...,
+        check: Global___HealthCheck | None = ...,
+        ttl_ms: _builtins.int = ...,
+        thrift: Global___ThriftInstance | None = ...,
+        health_since_ms: _builtins.int = ...,
+        busy: _builtins.bool = ...,
+        draining: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["check", b"check", "thrift", b"thrift"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "busy", b"busy", "check", b"check", "draining", b"draining", "health_since_ms", b"health_since_ms", "healthy", b"healthy", "home", b"home", "id", b"id", "metadata", b"metadata", "reason", b"reason", "registered_ms", b"registered_ms", "thrift", b"thrift", "tls", b"tls", "ttl_ms", b"ttl_ms", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "thrift", b"thrift"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "busy", b"busy", "check", b"check", "draining", b"draining", "health_since_ms", b"health_since_ms", "healthy", b"healthy", "home", b"home", "id", b"id", "metadata", b"metadata", "reason", b"reason", "registered_ms", b"registered_ms", "thrift", b"thrift", "tls", b"tls", "ttl_ms", b"ttl_ms", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Instance = Instance
+Global___Instance: _TypeAlias = Instance  # noqa: Y015

@@ -3,19 +3,28 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.services_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import services_pb2 as _services_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class ServicesStub:
     """Service discovery: registers, configures and lists services and their instances. Any node can serve these requests.
@@ -26,48 +35,29 @@ class ServicesStub:
     that gRPC service name.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    RegisterInstance: grpc.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.RegisterInstanceRequest,
-        weft.v1.services_pb2.RegisterInstanceResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> ServicesAsyncStub: ...
+    RegisterInstance: _grpc.UnaryUnaryMultiCallable[_services_pb2.RegisterInstanceRequest, _services_pb2.RegisterInstanceResponse]
     """Registers a service instance. If the service and address are already registered, renews the instance with the new
     settings. The responding node becomes its home node.
     """
-
-    RenewInstance: grpc.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.RenewInstanceRequest,
-        weft.v1.services_pb2.RenewInstanceResponse,
-    ]
+    RenewInstance: _grpc.UnaryUnaryMultiCallable[_services_pb2.RenewInstanceRequest, _services_pb2.RenewInstanceResponse]
     """Renews an instance's lease. Call it at least once every `ttl_ms`. Fails with NOT_FOUND if the lease has expired;
     register the instance again in that case.
     """
-
-    DeregisterInstance: grpc.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.DeregisterInstanceRequest,
-        weft.v1.services_pb2.DeregisterInstanceResponse,
-    ]
+    DeregisterInstance: _grpc.UnaryUnaryMultiCallable[_services_pb2.DeregisterInstanceRequest, _services_pb2.DeregisterInstanceResponse]
     """Deregisters an instance. It receives no new calls; calls in flight continue."""
-
-    ConfigureService: grpc.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.ConfigureServiceRequest,
-        weft.v1.services_pb2.Service,
-    ]
+    ConfigureService: _grpc.UnaryUnaryMultiCallable[_services_pb2.ConfigureServiceRequest, _services_pb2.Service]
     """Changes a service's settings, such as load balancing, idempotent methods and timeout."""
-
-    ListServices: grpc.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.ListServicesRequest,
-        weft.v1.services_pb2.ListServicesResponse,
-    ]
+    ListServices: _grpc.UnaryUnaryMultiCallable[_services_pb2.ListServicesRequest, _services_pb2.ListServicesResponse]
     """Lists the services of one namespace or of all namespaces, sorted by name."""
-
-    DescribeService: grpc.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.DescribeServiceRequest,
-        weft.v1.services_pb2.ServiceDescription,
-    ]
+    DescribeService: _grpc.UnaryUnaryMultiCallable[_services_pb2.DescribeServiceRequest, _services_pb2.ServiceDescription]
     """Returns a service with its instances. Fails with UNKNOWN_SERVICE if it does not exist."""
 
-class ServicesAsyncStub:
+@_typing.type_check_only
+class ServicesAsyncStub(ServicesStub):
     """Service discovery: registers, configures and lists services and their instances. Any node can serve these requests.
 
     A service is a named API, and an instance is one running server of it. The node that registers an instance becomes
@@ -76,47 +66,25 @@ class ServicesAsyncStub:
     that gRPC service name.
     """
 
-    RegisterInstance: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.RegisterInstanceRequest,
-        weft.v1.services_pb2.RegisterInstanceResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    RegisterInstance: _aio.UnaryUnaryMultiCallable[_services_pb2.RegisterInstanceRequest, _services_pb2.RegisterInstanceResponse]  # type: ignore[assignment]
     """Registers a service instance. If the service and address are already registered, renews the instance with the new
     settings. The responding node becomes its home node.
     """
-
-    RenewInstance: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.RenewInstanceRequest,
-        weft.v1.services_pb2.RenewInstanceResponse,
-    ]
+    RenewInstance: _aio.UnaryUnaryMultiCallable[_services_pb2.RenewInstanceRequest, _services_pb2.RenewInstanceResponse]  # type: ignore[assignment]
     """Renews an instance's lease. Call it at least once every `ttl_ms`. Fails with NOT_FOUND if the lease has expired;
     register the instance again in that case.
     """
-
-    DeregisterInstance: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.DeregisterInstanceRequest,
-        weft.v1.services_pb2.DeregisterInstanceResponse,
-    ]
+    DeregisterInstance: _aio.UnaryUnaryMultiCallable[_services_pb2.DeregisterInstanceRequest, _services_pb2.DeregisterInstanceResponse]  # type: ignore[assignment]
     """Deregisters an instance. It receives no new calls; calls in flight continue."""
-
-    ConfigureService: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.ConfigureServiceRequest,
-        weft.v1.services_pb2.Service,
-    ]
+    ConfigureService: _aio.UnaryUnaryMultiCallable[_services_pb2.ConfigureServiceRequest, _services_pb2.Service]  # type: ignore[assignment]
     """Changes a service's settings, such as load balancing, idempotent methods and timeout."""
-
-    ListServices: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.ListServicesRequest,
-        weft.v1.services_pb2.ListServicesResponse,
-    ]
+    ListServices: _aio.UnaryUnaryMultiCallable[_services_pb2.ListServicesRequest, _services_pb2.ListServicesResponse]  # type: ignore[assignment]
     """Lists the services of one namespace or of all namespaces, sorted by name."""
-
-    DescribeService: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.services_pb2.DescribeServiceRequest,
-        weft.v1.services_pb2.ServiceDescription,
-    ]
+    DescribeService: _aio.UnaryUnaryMultiCallable[_services_pb2.DescribeServiceRequest, _services_pb2.ServiceDescription]  # type: ignore[assignment]
     """Returns a service with its instances. Fails with UNKNOWN_SERVICE if it does not exist."""
 
-class ServicesServicer(metaclass=abc.ABCMeta):
+class ServicesServicer(metaclass=_abc_1.ABCMeta):
     """Service discovery: registers, configures and lists services and their instances. Any node can serve these requests.
 
     A service is a named API, and an instance is one running server of it. The node that registers an instance becomes
@@ -125,56 +93,56 @@ class ServicesServicer(metaclass=abc.ABCMeta):
     that gRPC service name.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RegisterInstance(
         self,
-        request: weft.v1.services_pb2.RegisterInstanceRequest,
+        request: _services_pb2.RegisterInstanceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.services_pb2.RegisterInstanceResponse, collections.abc.Awaitable[weft.v1.services_pb2.RegisterInstanceResponse]]:
+    ) -> _typing.Union[_services_pb2.RegisterInstanceResponse, _abc.Awaitable[_services_pb2.RegisterInstanceResponse]]:
         """Registers a service instance. If the service and address are already registered, renews the instance with the new
         settings. The responding node becomes its home node.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RenewInstance(
         self,
-        request: weft.v1.services_pb2.RenewInstanceRequest,
+        request: _services_pb2.RenewInstanceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.services_pb2.RenewInstanceResponse, collections.abc.Awaitable[weft.v1.services_pb2.RenewInstanceResponse]]:
+    ) -> _typing.Union[_services_pb2.RenewInstanceResponse, _abc.Awaitable[_services_pb2.RenewInstanceResponse]]:
         """Renews an instance's lease. Call it at least once every `ttl_ms`. Fails with NOT_FOUND if the lease has expired;
         register the instance again in that case.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeregisterInstance(
         self,
-        request: weft.v1.services_pb2.DeregisterInstanceRequest,
+        request: _services_pb2.DeregisterInstanceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.services_pb2.DeregisterInstanceResponse, collections.abc.Awaitable[weft.v1.services_pb2.DeregisterInstanceResponse]]:
+    ) -> _typing.Union[_services_pb2.DeregisterInstanceResponse, _abc.Awaitable[_services_pb2.DeregisterInstanceResponse]]:
         """Deregisters an instance. It receives no new calls; calls in flight continue."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ConfigureService(
         self,
-        request: weft.v1.services_pb2.ConfigureServiceRequest,
+        request: _services_pb2.ConfigureServiceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.services_pb2.Service, collections.abc.Awaitable[weft.v1.services_pb2.Service]]:
+    ) -> _typing.Union[_services_pb2.Service, _abc.Awaitable[_services_pb2.Service]]:
         """Changes a service's settings, such as load balancing, idempotent methods and timeout."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListServices(
         self,
-        request: weft.v1.services_pb2.ListServicesRequest,
+        request: _services_pb2.ListServicesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.services_pb2.ListServicesResponse, collections.abc.Awaitable[weft.v1.services_pb2.ListServicesResponse]]:
+    ) -> _typing.Union[_services_pb2.ListServicesResponse, _abc.Awaitable[_services_pb2.ListServicesResponse]]:
         """Lists the services of one namespace or of all namespaces, sorted by name."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DescribeService(
         self,
-        request: weft.v1.services_pb2.DescribeServiceRequest,
+        request: _services_pb2.DescribeServiceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.services_pb2.ServiceDescription, collections.abc.Awaitable[weft.v1.services_pb2.ServiceDescription]]:
+    ) -> _typing.Union[_services_pb2.ServiceDescription, _abc.Awaitable[_services_pb2.ServiceDescription]]:
         """Returns a service with its instances. Fails with UNKNOWN_SERVICE if it does not exist."""
 
-def add_ServicesServicer_to_server(servicer: ServicesServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_ServicesServicer_to_server(servicer: ServicesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,29 +3,29 @@
 isort:skip_file
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from weft.v1 import access_pb2 as _access_pb2
+import builtins as _builtins
 import sys
-import typing
-import weft.v1.access_pb2
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Encryption:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _EncryptionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Encryption.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _EncryptionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Encryption.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     ENCRYPTION_UNSPECIFIED: _Encryption.ValueType  # 0
     """Unknown, as for queued calls, or for a service without instances."""
     ENCRYPTION_FULL: _Encryption.ValueType  # 1
@@ -50,14 +50,14 @@ ENCRYPTION_PLAINTEXT_INSTANCE: Encryption.ValueType  # 3
 """At least one instance is called in plaintext."""
 ENCRYPTION_PLAINTEXT: Encryption.ValueType  # 4
 """Both sides have plaintext connections."""
-global___Encryption = Encryption
+Global___Encryption: _TypeAlias = Encryption  # noqa: Y015
 
 class _CallResult:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _CallResultEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_CallResult.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _CallResultEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CallResult.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     CALL_RESULT_UNSPECIFIED: _CallResult.ValueType  # 0
     CALL_RESULT_SUCCESS: _CallResult.ValueType  # 1
     CALL_RESULT_FAILURE: _CallResult.ValueType  # 2
@@ -79,70 +79,74 @@ CALL_RESULT_CLIENT_ERROR: CallResult.ValueType  # 5
 """The instance returned an error that does not count against it, such as HTTP 404 or gRPC NOT_FOUND."""
 CALL_RESULT_DENIED: CallResult.ValueType  # 6
 """Access control denied the call."""
-global___CallResult = CallResult
+Global___CallResult: _TypeAlias = CallResult  # noqa: Y015
 
-@typing.final
-class GetTrafficRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class GetTrafficRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    WINDOW_MS_FIELD_NUMBER: builtins.int
-    DETAILS_FIELD_NUMBER: builtins.int
-    SUBSET_KEY_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    WINDOW_MS_FIELD_NUMBER: _builtins.int
+    DETAILS_FIELD_NUMBER: _builtins.int
+    SUBSET_KEY_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
     """The namespace, or `*` for all namespaces."""
-    service: builtins.str
+    service: _builtins.str
     """The service's name, or one of its gRPC service names. If empty, all services with calls in the window."""
-    window_ms: builtins.int
+    window_ms: _builtins.int
     """How far to look back, in milliseconds: at most 60,000. 0 selects the default, 10,000. The window that a node uses
     is up to 5 seconds longer.
     """
-    details: builtins.bool
+    details: _builtins.bool
     """Also returns subsets and instances. Implied by `service`. Otherwise only ejected and failing instances are listed."""
-    subset_key: builtins.str
+    subset_key: _builtins.str
     """A metadata key whose values define the subsets. By default, the subsets are those in the service's policies, or the
     values of `version` if its policies name none.
     """
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        service: builtins.str = ...,
-        window_ms: builtins.int = ...,
-        details: builtins.bool = ...,
-        subset_key: builtins.str = ...,
+        namespace: _builtins.str = ...,
+        service: _builtins.str = ...,
+        window_ms: _builtins.int = ...,
+        details: _builtins.bool = ...,
+        subset_key: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["details", b"details", "namespace", b"namespace", "service", b"service", "subset_key", b"subset_key", "window_ms", b"window_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["details", b"details", "namespace", b"namespace", "service", b"service", "subset_key", b"subset_key", "window_ms", b"window_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetTrafficRequest = GetTrafficRequest
+Global___GetTrafficRequest: _TypeAlias = GetTrafficRequest  # noqa: Y015
 
-@typing.final
-class TrafficReport(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TrafficReport(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SERVICES_FIELD_NUMBER: builtins.int
-    WINDOW_MS_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    MISSING_NODES_FIELD_NUMBER: builtins.int
-    TRUNCATED_FIELD_NUMBER: builtins.int
-    BYPASSES_FIELD_NUMBER: builtins.int
-    window_ms: builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    WINDOW_MS_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    MISSING_NODES_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    BYPASSES_FIELD_NUMBER: _builtins.int
+    window_ms: _builtins.int
     """The requested window, in milliseconds."""
-    nodes: builtins.int
+    nodes: _builtins.int
     """Number of nodes whose calls are included."""
-    truncated: builtins.bool
+    truncated: _builtins.bool
     """Whether services or instances were omitted because the report was too large. Request one service instead."""
-    @property
-    def services(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ServiceTraffic]:
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceTraffic]:
         """Sorted by namespace and name."""
 
-    @property
-    def missing_nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MissingNode]:
+    @_builtins.property
+    def missing_nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingNode]:
         """Nodes whose calls are missing."""
 
-    @property
-    def bypasses(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Bypass]:
+    @_builtins.property
+    def bypasses(self) -> _containers.RepeatedCompositeFieldContainer[Global___Bypass]:
         """With `details`: the connections of the last hour that did not pass through the mesh, as agents have reported them.
         If the request names a service, only the connections to that service.
         """
@@ -150,594 +154,661 @@ class TrafficReport(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        services: collections.abc.Iterable[global___ServiceTraffic] | None = ...,
-        window_ms: builtins.int = ...,
-        nodes: builtins.int = ...,
-        missing_nodes: collections.abc.Iterable[global___MissingNode] | None = ...,
-        truncated: builtins.bool = ...,
-        bypasses: collections.abc.Iterable[global___Bypass] | None = ...,
+        services: _abc.Iterable[Global___ServiceTraffic] | None = ...,
+        window_ms: _builtins.int = ...,
+        nodes: _builtins.int = ...,
+        missing_nodes: _abc.Iterable[Global___MissingNode] | None = ...,
+        truncated: _builtins.bool = ...,
+        bypasses: _abc.Iterable[Global___Bypass] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bypasses", b"bypasses", "missing_nodes", b"missing_nodes", "nodes", b"nodes", "services", b"services", "truncated", b"truncated", "window_ms", b"window_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bypasses", b"bypasses", "missing_nodes", b"missing_nodes", "nodes", b"nodes", "services", b"services", "truncated", b"truncated", "window_ms", b"window_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TrafficReport = TrafficReport
+Global___TrafficReport: _TypeAlias = TrafficReport  # noqa: Y015
 
-@typing.final
-class Bypass(google.protobuf.message.Message):
+@_typing.final
+class Bypass(_message.Message):
     """The connections between a workload and one peer and port that did not pass through the workload's agent."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    WORKLOAD_FIELD_NUMBER: builtins.int
-    INBOUND_FIELD_NUMBER: builtins.int
-    PEER_FIELD_NUMBER: builtins.int
-    PORT_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    CONNECTIONS_FIELD_NUMBER: builtins.int
-    IDLE_MS_FIELD_NUMBER: builtins.int
-    PEER_NAME_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    WORKLOAD_FIELD_NUMBER: _builtins.int
+    INBOUND_FIELD_NUMBER: _builtins.int
+    PEER_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    CONNECTIONS_FIELD_NUMBER: _builtins.int
+    IDLE_MS_FIELD_NUMBER: _builtins.int
+    PEER_NAME_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
     """The agent's namespace."""
-    workload: builtins.str
+    workload: _builtins.str
     """The agent's principal, or the name of an anonymous caller as in `ServiceTraffic.callers`."""
-    inbound: builtins.bool
+    inbound: _builtins.bool
     """Whether the peer connected to the workload."""
-    peer: builtins.str
+    peer: _builtins.str
     """An IP address, or "(other)" for the peers beyond a limit."""
-    port: builtins.int
+    port: _builtins.int
     """The server's port, or 0 for several ports."""
-    service: builtins.str
+    service: _builtins.str
     """For an inbound connection to a port that the agent serves: the service."""
-    connections: builtins.int
+    connections: _builtins.int
     """Number of connections since the peer was first listed."""
-    idle_ms: builtins.int
+    idle_ms: _builtins.int
     """Time since such a connection was last reported open, in milliseconds."""
-    peer_name: builtins.str
+    peer_name: _builtins.str
     """"(host of SERVICE)" if instances are registered at the peer's address."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        workload: builtins.str = ...,
-        inbound: builtins.bool = ...,
-        peer: builtins.str = ...,
-        port: builtins.int = ...,
-        service: builtins.str = ...,
-        connections: builtins.int = ...,
-        idle_ms: builtins.int = ...,
-        peer_name: builtins.str = ...,
+        namespace: _builtins.str = ...,
+        workload: _builtins.str = ...,
+        inbound: _builtins.bool = ...,
+        peer: _builtins.str = ...,
+        port: _builtins.int = ...,
+        service: _builtins.str = ...,
+        connections: _builtins.int = ...,
+        idle_ms: _builtins.int = ...,
+        peer_name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["connections", b"connections", "idle_ms", b"idle_ms", "inbound", b"inbound", "namespace", b"namespace", "peer", b"peer", "peer_name", b"peer_name", "port", b"port", "service", b"service", "workload", b"workload"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "idle_ms", b"idle_ms", "inbound", b"inbound", "namespace", b"namespace", "peer", b"peer", "peer_name", b"peer_name", "port", b"port", "service", b"service", "workload", b"workload"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Bypass = Bypass
+Global___Bypass: _TypeAlias = Bypass  # noqa: Y015
 
-@typing.final
-class MissingNode(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class MissingNode(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    reason: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    reason: _builtins.str
     """Why its calls are missing, such as "it did not respond"."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        reason: builtins.str = ...,
+        name: _builtins.str = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "reason", b"reason"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MissingNode = MissingNode
+Global___MissingNode: _TypeAlias = MissingNode  # noqa: Y015
 
-@typing.final
-class TrafficStats(google.protobuf.message.Message):
+@_typing.final
+class TrafficStats(_message.Message):
     """The calls that ended in the window."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CALLS_FIELD_NUMBER: builtins.int
-    FAILURES_FIELD_NUMBER: builtins.int
-    REJECTIONS_FIELD_NUMBER: builtins.int
-    CANCELLATIONS_FIELD_NUMBER: builtins.int
-    CALLS_PER_SECOND_FIELD_NUMBER: builtins.int
-    SUCCESS_RATE_FIELD_NUMBER: builtins.int
-    P50_US_FIELD_NUMBER: builtins.int
-    P99_US_FIELD_NUMBER: builtins.int
-    MEAN_US_FIELD_NUMBER: builtins.int
-    DENIALS_FIELD_NUMBER: builtins.int
-    calls: builtins.int
-    failures: builtins.int
+    CALLS_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    REJECTIONS_FIELD_NUMBER: _builtins.int
+    CANCELLATIONS_FIELD_NUMBER: _builtins.int
+    CALLS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    SUCCESS_RATE_FIELD_NUMBER: _builtins.int
+    P50_US_FIELD_NUMBER: _builtins.int
+    P99_US_FIELD_NUMBER: _builtins.int
+    MEAN_US_FIELD_NUMBER: _builtins.int
+    DENIALS_FIELD_NUMBER: _builtins.int
+    calls: _builtins.int
+    failures: _builtins.int
     """Calls that ended with a server error, broke or timed out. Client errors such as HTTP 404 count as successes."""
-    rejections: builtins.int
+    rejections: _builtins.int
     """Calls that Weft rejected because of a limit or an open circuit."""
-    cancellations: builtins.int
+    cancellations: _builtins.int
     """Calls that were cancelled before they had a result."""
-    calls_per_second: builtins.float
-    success_rate: builtins.float
+    calls_per_second: _builtins.float
+    success_rate: _builtins.float
     """The share of successes, from 0 to 1, among the calls that were not cancelled. Absent if there are none."""
-    p50_us: builtins.int
+    p50_us: _builtins.int
     """Median time until the response began or the call failed, in microseconds, accurate to 12.5%. 0 if unknown."""
-    p99_us: builtins.int
+    p99_us: _builtins.int
     """The 99th percentile of the same time."""
-    mean_us: builtins.int
+    mean_us: _builtins.int
     """The mean of the same time."""
-    denials: builtins.int
+    denials: _builtins.int
     """Callers only: the failures that were denials by roles or network rules. The statistics of the service omit them."""
     def __init__(
         self,
         *,
-        calls: builtins.int = ...,
-        failures: builtins.int = ...,
-        rejections: builtins.int = ...,
-        cancellations: builtins.int = ...,
-        calls_per_second: builtins.float = ...,
-        success_rate: builtins.float | None = ...,
-        p50_us: builtins.int = ...,
-        p99_us: builtins.int = ...,
-        mean_us: builtins.int = ...,
-        denials: builtins.int = ...,
+        calls: _builtins.int = ...,
+        failures: _builtins.int = ...,
+        rejections: _builtins.int = ...,
+        cancellations: _builtins.int = ...,
+        calls_per_second: _builtins.float = ...,
+        success_rate: _builtins.float | None = ...,
+        p50_us: _builtins.int = ...,
+        p99_us: _builtins.int = ...,
+        mean_us: _builtins.int = ...,
+        denials: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_success_rate", b"_success_rate", "success_rate", b"success_rate"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_success_rate", b"_success_rate", "calls", b"calls", "calls_per_second", b"calls_per_second", "cancellations", b"cancellations", "denials", b"denials", "failures", b"failures", "mean_us", b"mean_us", "p50_us", b"p50_us", "p99_us", b"p99_us", "rejections", b"rejections", "success_rate", b"success_rate"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_success_rate", b"_success_rate"]) -> typing.Literal["success_rate"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_success_rate", b"_success_rate", "success_rate", b"success_rate"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_success_rate", b"_success_rate", "calls", b"calls", "calls_per_second", b"calls_per_second", "cancellations", b"cancellations", "denials", b"denials", "failures", b"failures", "mean_us", b"mean_us", "p50_us", b"p50_us", "p99_us", b"p99_us", "rejections", b"rejections", "success_rate", b"success_rate"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__success_rate: _TypeAlias = _typing.Literal["success_rate"]  # noqa: Y015
+    _WhichOneofArgType__success_rate: _TypeAlias = _typing.Literal["_success_rate", b"_success_rate"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__success_rate) -> _WhichOneofReturnType__success_rate | None: ...
 
-global___TrafficStats = TrafficStats
+Global___TrafficStats: _TypeAlias = TrafficStats  # noqa: Y015
 
-@typing.final
-class ServiceTraffic(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ServiceTraffic(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    STATS_FIELD_NUMBER: builtins.int
-    FAILING_FIELD_NUMBER: builtins.int
-    OPEN_CIRCUITS_FIELD_NUMBER: builtins.int
-    SUBSETS_FIELD_NUMBER: builtins.int
-    INSTANCES_FIELD_NUMBER: builtins.int
-    ROUTES_FIELD_NUMBER: builtins.int
-    CALLERS_FIELD_NUMBER: builtins.int
-    SERVED_BY_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    service: builtins.str
-    failing: builtins.bool
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    STATS_FIELD_NUMBER: _builtins.int
+    FAILING_FIELD_NUMBER: _builtins.int
+    OPEN_CIRCUITS_FIELD_NUMBER: _builtins.int
+    SUBSETS_FIELD_NUMBER: _builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    ROUTES_FIELD_NUMBER: _builtins.int
+    CALLERS_FIELD_NUMBER: _builtins.int
+    SERVED_BY_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    service: _builtins.str
+    failing: _builtins.bool
     """Whether at least 5 calls, and at least 5% of all, failed."""
-    @property
-    def stats(self) -> global___TrafficStats:
+    @_builtins.property
+    def stats(self) -> Global___TrafficStats:
         """Calls as their clients saw them: a retried call counts once."""
 
-    @property
-    def open_circuits(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OpenCircuit]: ...
-    @property
-    def subsets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SubsetTraffic]: ...
-    @property
-    def instances(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___InstanceTraffic]:
+    @_builtins.property
+    def open_circuits(self) -> _containers.RepeatedCompositeFieldContainer[Global___OpenCircuit]: ...
+    @_builtins.property
+    def subsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubsetTraffic]: ...
+    @_builtins.property
+    def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceTraffic]:
         """Sorted by address."""
 
-    @property
-    def routes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedTraffic]:
+    @_builtins.property
+    def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamedTraffic]:
         """Calls by route, sorted by name. Unless the request names a service, only failing routes are listed. A route is
         "shop.Cart/Get" for gRPC and Thrift. For HTTP it is the method and a path template, such as "GET /cart/*".
         """
 
-    @property
-    def callers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedTraffic]:
+    @_builtins.property
+    def callers(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamedTraffic]:
         """Calls by `weft-caller` header or else by principal, sorted by name, with `details`. A caller stays listed for an
         hour after its last call. Other callers are "(Weft)", "(host of SERVICE)" if an instance has their IP address, or
         "(anonymous)".
         """
 
-    @property
-    def served_by(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def served_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The callers that are this service's own instances, by their names in `callers`, with `details`."""
 
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        service: builtins.str = ...,
-        stats: global___TrafficStats | None = ...,
-        failing: builtins.bool = ...,
-        open_circuits: collections.abc.Iterable[global___OpenCircuit] | None = ...,
-        subsets: collections.abc.Iterable[global___SubsetTraffic] | None = ...,
-        instances: collections.abc.Iterable[global___InstanceTraffic] | None = ...,
-        routes: collections.abc.Iterable[global___NamedTraffic] | None = ...,
-        callers: collections.abc.Iterable[global___NamedTraffic] | None = ...,
-        served_by: collections.abc.Iterable[builtins.str] | None = ...,
+        namespace: _builtins.str = ...,
+        service: _builtins.str = ...,
+        stats: Global___TrafficStats | None = ...,
+        failing: _builtins.bool = ...,
+        open_circuits: _abc.Iterable[Global___OpenCircuit] | None = ...,
+        subsets: _abc.Iterable[Global___SubsetTraffic] | None = ...,
+        instances: _abc.Iterable[Global___InstanceTraffic] | None = ...,
+        routes: _abc.Iterable[Global___NamedTraffic] | None = ...,
+        callers: _abc.Iterable[Global___NamedTraffic] | None = ...,
+        served_by: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["stats", b"stats"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["callers", b"callers", "failing", b"failing", "instances", b"instances", "namespace", b"namespace", "open_circuits", b"open_circuits", "routes", b"routes", "served_by", b"served_by", "service", b"service", "stats", b"stats", "subsets", b"subsets"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stats", b"stats"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["callers", b"callers", "failing", b"failing", "instances", b"instances", "namespace", b"namespace", "open_circuits", b"open_circuits", "routes", b"routes", "served_by", b"served_by", "service", b"service", "stats", b"stats", "subsets", b"subsets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ServiceTraffic = ServiceTraffic
+Global___ServiceTraffic: _TypeAlias = ServiceTraffic  # noqa: Y015
 
-@typing.final
-class NamedTraffic(google.protobuf.message.Message):
+@_typing.final
+class NamedTraffic(_message.Message):
     """The calls of one route or caller. Each node tracks 100 of each per service, and counts the rest as "(other)"."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    STATS_FIELD_NUMBER: builtins.int
-    FAILING_FIELD_NUMBER: builtins.int
-    ENCRYPTION_FIELD_NUMBER: builtins.int
-    OPEN_FIELD_NUMBER: builtins.int
-    name: builtins.str
-    failing: builtins.bool
+    NAME_FIELD_NUMBER: _builtins.int
+    STATS_FIELD_NUMBER: _builtins.int
+    FAILING_FIELD_NUMBER: _builtins.int
+    ENCRYPTION_FIELD_NUMBER: _builtins.int
+    OPEN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    failing: _builtins.bool
     """Whether at least 5 calls, and at least 5% of all, failed. False for a route if its instances explain that."""
-    encryption: global___Encryption.ValueType
+    encryption: Global___Encryption.ValueType
     """Callers only: which connections of the latest calls used TLS."""
-    open: builtins.int
+    open: _builtins.int
     """Callers only: the number of calls, streams and TCP connections in progress."""
-    @property
-    def stats(self) -> global___TrafficStats: ...
+    @_builtins.property
+    def stats(self) -> Global___TrafficStats: ...
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        stats: global___TrafficStats | None = ...,
-        failing: builtins.bool = ...,
-        encryption: global___Encryption.ValueType = ...,
-        open: builtins.int = ...,
+        name: _builtins.str = ...,
+        stats: Global___TrafficStats | None = ...,
+        failing: _builtins.bool = ...,
+        encryption: Global___Encryption.ValueType = ...,
+        open: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["stats", b"stats"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["encryption", b"encryption", "failing", b"failing", "name", b"name", "open", b"open", "stats", b"stats"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stats", b"stats"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "failing", b"failing", "name", b"name", "open", b"open", "stats", b"stats"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NamedTraffic = NamedTraffic
+Global___NamedTraffic: _TypeAlias = NamedTraffic  # noqa: Y015
 
-@typing.final
-class OpenCircuit(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class OpenCircuit(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    METHOD_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    method: builtins.str
+    METHOD_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    method: _builtins.str
     """The `method` of the circuit breaker's policy; empty for the whole service."""
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes on which the circuit is open."""
 
     def __init__(
         self,
         *,
-        method: builtins.str = ...,
-        nodes: collections.abc.Iterable[builtins.str] | None = ...,
+        method: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["method", b"method", "nodes", b"nodes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["method", b"method", "nodes", b"nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___OpenCircuit = OpenCircuit
+Global___OpenCircuit: _TypeAlias = OpenCircuit  # noqa: Y015
 
-@typing.final
-class SubsetTraffic(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SubsetTraffic(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUBSET_FIELD_NUMBER: builtins.int
-    INSTANCES_FIELD_NUMBER: builtins.int
-    STATS_FIELD_NUMBER: builtins.int
-    subset: builtins.str
+    SUBSET_FIELD_NUMBER: _builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    STATS_FIELD_NUMBER: _builtins.int
+    subset: _builtins.str
     """The metadata that selects the subset, such as "version=v2" or "tier=gold,version=v2"."""
-    instances: builtins.int
-    @property
-    def stats(self) -> global___TrafficStats:
+    instances: _builtins.int
+    @_builtins.property
+    def stats(self) -> Global___TrafficStats:
         """The sum over its current instances."""
 
     def __init__(
         self,
         *,
-        subset: builtins.str = ...,
-        instances: builtins.int = ...,
-        stats: global___TrafficStats | None = ...,
+        subset: _builtins.str = ...,
+        instances: _builtins.int = ...,
+        stats: Global___TrafficStats | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["stats", b"stats"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["instances", b"instances", "stats", b"stats", "subset", b"subset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stats", b"stats"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instances", b"instances", "stats", b"stats", "subset", b"subset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SubsetTraffic = SubsetTraffic
+Global___SubsetTraffic: _TypeAlias = SubsetTraffic  # noqa: Y015
 
-@typing.final
-class InstanceTraffic(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class InstanceTraffic(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    STATS_FIELD_NUMBER: builtins.int
-    FAILING_FIELD_NUMBER: builtins.int
-    EJECTED_BY_FIELD_NUMBER: builtins.int
-    EJECTION_REASON_FIELD_NUMBER: builtins.int
-    id: builtins.int
-    address: builtins.str
-    failing: builtins.bool
+    ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    STATS_FIELD_NUMBER: _builtins.int
+    FAILING_FIELD_NUMBER: _builtins.int
+    EJECTED_BY_FIELD_NUMBER: _builtins.int
+    EJECTION_REASON_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    address: _builtins.str
+    failing: _builtins.bool
     """Whether at least 5 attempts, and at least 5% of all, failed, unless a failing route explains that."""
-    ejection_reason: builtins.str
+    ejection_reason: _builtins.str
     """Why one of those nodes ejected it."""
-    @property
-    def stats(self) -> global___TrafficStats:
+    @_builtins.property
+    def stats(self) -> Global___TrafficStats:
         """Attempts at this instance, including retries."""
 
-    @property
-    def ejected_by(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def ejected_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes that have ejected the instance and not yet readmitted it."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        address: builtins.str = ...,
-        stats: global___TrafficStats | None = ...,
-        failing: builtins.bool = ...,
-        ejected_by: collections.abc.Iterable[builtins.str] | None = ...,
-        ejection_reason: builtins.str = ...,
+        id: _builtins.int = ...,
+        address: _builtins.str = ...,
+        stats: Global___TrafficStats | None = ...,
+        failing: _builtins.bool = ...,
+        ejected_by: _abc.Iterable[_builtins.str] | None = ...,
+        ejection_reason: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["stats", b"stats"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "ejected_by", b"ejected_by", "ejection_reason", b"ejection_reason", "failing", b"failing", "id", b"id", "stats", b"stats"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stats", b"stats"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "ejected_by", b"ejected_by", "ejection_reason", b"ejection_reason", "failing", b"failing", "id", b"id", "stats", b"stats"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___InstanceTraffic = InstanceTraffic
+Global___InstanceTraffic: _TypeAlias = InstanceTraffic  # noqa: Y015
 
-@typing.final
-class TapServiceRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TapServiceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMESPACE_FIELD_NUMBER: builtins.int
-    SERVICE_FIELD_NUMBER: builtins.int
-    METHOD_FIELD_NUMBER: builtins.int
-    ERRORS_ONLY_FIELD_NUMBER: builtins.int
-    namespace: builtins.str
-    service: builtins.str
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    ERRORS_ONLY_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    service: _builtins.str
     """The service's name, or one of its gRPC service names."""
-    method: builtins.str
+    method: _builtins.str
     """Selects calls whose `CallSummary.method` contains this text."""
-    errors_only: builtins.bool
+    errors_only: _builtins.bool
     """Selects calls that neither succeeded nor were cancelled."""
     def __init__(
         self,
         *,
-        namespace: builtins.str = ...,
-        service: builtins.str = ...,
-        method: builtins.str = ...,
-        errors_only: builtins.bool = ...,
+        namespace: _builtins.str = ...,
+        service: _builtins.str = ...,
+        method: _builtins.str = ...,
+        errors_only: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["errors_only", b"errors_only", "method", b"method", "namespace", b"namespace", "service", b"service"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["errors_only", b"errors_only", "method", b"method", "namespace", b"namespace", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TapServiceRequest = TapServiceRequest
+Global___TapServiceRequest: _TypeAlias = TapServiceRequest  # noqa: Y015
 
-@typing.final
-class TapBatch(google.protobuf.message.Message):
+@_typing.final
+class TapBatch(_message.Message):
     """The first batch is sent as soon as the tap is active. Later ones follow when there is something to report."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CALLS_FIELD_NUMBER: builtins.int
-    DROPPED_FIELD_NUMBER: builtins.int
-    MISSING_NODES_FIELD_NUMBER: builtins.int
-    dropped: builtins.int
+    CALLS_FIELD_NUMBER: _builtins.int
+    DROPPED_FIELD_NUMBER: _builtins.int
+    MISSING_NODES_FIELD_NUMBER: _builtins.int
+    dropped: _builtins.int
     """Number of calls omitted since the previous batch because they ended faster than the tap could report them."""
-    @property
-    def calls(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CallSummary]: ...
-    @property
-    def missing_nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MissingNode]:
+    @_builtins.property
+    def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___CallSummary]: ...
+    @_builtins.property
+    def missing_nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingNode]:
         """Nodes whose calls are currently missing."""
 
     def __init__(
         self,
         *,
-        calls: collections.abc.Iterable[global___CallSummary] | None = ...,
-        dropped: builtins.int = ...,
-        missing_nodes: collections.abc.Iterable[global___MissingNode] | None = ...,
+        calls: _abc.Iterable[Global___CallSummary] | None = ...,
+        dropped: _builtins.int = ...,
+        missing_nodes: _abc.Iterable[Global___MissingNode] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["calls", b"calls", "dropped", b"dropped", "missing_nodes", b"missing_nodes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "dropped", b"dropped", "missing_nodes", b"missing_nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TapBatch = TapBatch
+Global___TapBatch: _TypeAlias = TapBatch  # noqa: Y015
 
-@typing.final
-class CallSummary(google.protobuf.message.Message):
+@_typing.final
+class CallSummary(_message.Message):
     """One call, without its bodies, headers, key or query string."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    AT_MS_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    CALLER_FIELD_NUMBER: builtins.int
-    METHOD_FIELD_NUMBER: builtins.int
-    INSTANCE_FIELD_NUMBER: builtins.int
-    ATTEMPTS_FIELD_NUMBER: builtins.int
-    RESULT_FIELD_NUMBER: builtins.int
-    CODE_FIELD_NUMBER: builtins.int
-    LATENCY_US_FIELD_NUMBER: builtins.int
-    TRACE_FIELD_NUMBER: builtins.int
-    HTTP_STATUS_FIELD_NUMBER: builtins.int
-    at_ms: builtins.int
+    AT_MS_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    CALLER_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    ATTEMPTS_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    CODE_FIELD_NUMBER: _builtins.int
+    LATENCY_US_FIELD_NUMBER: _builtins.int
+    TRACE_FIELD_NUMBER: _builtins.int
+    HTTP_STATUS_FIELD_NUMBER: _builtins.int
+    at_ms: _builtins.int
     """When the call ended, as Unix time in milliseconds by the clock of `node`."""
-    node: builtins.str
+    node: _builtins.str
     """The node that the client is connected to."""
-    caller: builtins.str
+    caller: _builtins.str
     """The caller's principal."""
-    method: builtins.str
+    method: _builtins.str
     """"shop.Cart/Get" for gRPC and Thrift, or "GET /cart/7" for HTTP. At most 256 bytes."""
-    instance: builtins.str
+    instance: _builtins.str
     """The address of the last instance that was tried; empty if none was."""
-    attempts: builtins.int
-    result: global___CallResult.ValueType
-    code: builtins.str
+    attempts: _builtins.int
+    result: Global___CallResult.ValueType
+    code: _builtins.str
     """The `code` label of weft_calls_seconds, such as "OK", "UNAVAILABLE" or "HTTP_5XX"."""
-    latency_us: builtins.int
+    latency_us: _builtins.int
     """Time until the response began or the call failed, in microseconds."""
-    trace: builtins.str
+    trace: _builtins.str
     """The trace ID, if the call is part of a trace."""
-    http_status: builtins.int
+    http_status: _builtins.int
     """The status of an HTTP instance's response, or 0."""
     def __init__(
         self,
         *,
-        at_ms: builtins.int = ...,
-        node: builtins.str = ...,
-        caller: builtins.str = ...,
-        method: builtins.str = ...,
-        instance: builtins.str = ...,
-        attempts: builtins.int = ...,
-        result: global___CallResult.ValueType = ...,
-        code: builtins.str = ...,
-        latency_us: builtins.int = ...,
-        trace: builtins.str = ...,
-        http_status: builtins.int = ...,
+        at_ms: _builtins.int = ...,
+        node: _builtins.str = ...,
+        caller: _builtins.str = ...,
+        method: _builtins.str = ...,
+        instance: _builtins.str = ...,
+        attempts: _builtins.int = ...,
+        result: Global___CallResult.ValueType = ...,
+        code: _builtins.str = ...,
+        latency_us: _builtins.int = ...,
+        trace: _builtins.str = ...,
+        http_status: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["at_ms", b"at_ms", "attempts", b"attempts", "caller", b"caller", "code", b"code", "http_status", b"http_status", "instance", b"instance", "latency_us", b"latency_us", "method", b"method", "node", b"node", "result", b"result", "trace", b"trace"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "attempts", b"attempts", "caller", b"caller", "code", b"code", "http_status", b"http_status", "instance", b"instance", "latency_us", b"latency_us", "method", b"method", "node", b"node", "result", b"result", "trace", b"trace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CallSummary = CallSummary
+Global___CallSummary: _TypeAlias = CallSummary  # noqa: Y015
 
-@typing.final
-class SuggestRolesRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SuggestRolesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    WINDOW_MS_FIELD_NUMBER: builtins.int
-    ALL_METHODS_FIELD_NUMBER: builtins.int
-    window_ms: builtins.int
+    WINDOW_MS_FIELD_NUMBER: _builtins.int
+    ALL_METHODS_FIELD_NUMBER: _builtins.int
+    window_ms: _builtins.int
     """Ignores permissions that were last used more than this many milliseconds ago. 0 includes all that are recorded."""
-    all_methods: builtins.bool
+    all_methods: _builtins.bool
     """Does not limit calls to the observed methods and paths."""
     def __init__(
         self,
         *,
-        window_ms: builtins.int = ...,
-        all_methods: builtins.bool = ...,
+        window_ms: _builtins.int = ...,
+        all_methods: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["all_methods", b"all_methods", "window_ms", b"window_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_methods", b"all_methods", "window_ms", b"window_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SuggestRolesRequest = SuggestRolesRequest
+Global___SuggestRolesRequest: _TypeAlias = SuggestRolesRequest  # noqa: Y015
 
-@typing.final
-class SuggestedRoles(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SuggestedRoles(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROLES_FIELD_NUMBER: builtins.int
-    NOTES_FIELD_NUMBER: builtins.int
-    COMPLETE_FIELD_NUMBER: builtins.int
-    complete: builtins.bool
+    ROLES_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    complete: _builtins.bool
     """Whether all nodes responded, and no record was dropped at a limit."""
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SuggestedRole]: ...
-    @property
-    def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedCompositeFieldContainer[Global___SuggestedRole]: ...
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Sentences on what the nodes could not observe, and on what needs review."""
 
     def __init__(
         self,
         *,
-        roles: collections.abc.Iterable[global___SuggestedRole] | None = ...,
-        notes: collections.abc.Iterable[builtins.str] | None = ...,
-        complete: builtins.bool = ...,
+        roles: _abc.Iterable[Global___SuggestedRole] | None = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+        complete: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["complete", b"complete", "notes", b"notes", "roles", b"roles"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "notes", b"notes", "roles", b"roles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SuggestedRoles = SuggestedRoles
+Global___SuggestedRoles: _TypeAlias = SuggestedRoles  # noqa: Y015
 
-@typing.final
-class SuggestedRole(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class SuggestedRole(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROLE_FIELD_NUMBER: builtins.int
-    GRANTED_TO_FIELD_NUMBER: builtins.int
-    LAST_USED_MS_FIELD_NUMBER: builtins.int
-    last_used_ms: builtins.int
+    ROLE_FIELD_NUMBER: _builtins.int
+    GRANTED_TO_FIELD_NUMBER: _builtins.int
+    LAST_USED_MS_FIELD_NUMBER: _builtins.int
+    last_used_ms: _builtins.int
     """When one of its permissions was last used, as Unix time in milliseconds. 0 for an existing role of cluster
     administrators, which is returned unchanged.
     """
-    @property
-    def role(self) -> weft.v1.access_pb2.Role: ...
-    @property
-    def granted_to(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]: ...
+    @_builtins.property
+    def role(self) -> _access_pb2.Role: ...
+    @_builtins.property
+    def granted_to(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
-        role: weft.v1.access_pb2.Role | None = ...,
-        granted_to: collections.abc.Iterable[builtins.str] | None = ...,
-        last_used_ms: builtins.int = ...,
+        role: _access_pb2.Role | None = ...,
+        granted_to: _abc.Iterable[_builtins.str] | None = ...,
+        last_used_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["role", b"role"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["granted_to", b"granted_to", "last_used_ms", b"last_used_ms", "role", b"role"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["role", b"role"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["granted_to", b"granted_to", "last_used_ms", b"last_used_ms", "role", b"role"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SuggestedRole = SuggestedRole
+Global___SuggestedRole: _TypeAlias = SuggestedRole  # noqa: Y015
 
-@typing.final
-class ListTrialDenialsRequest(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class ListTrialDenialsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    WINDOW_MS_FIELD_NUMBER: builtins.int
-    window_ms: builtins.int
+    WINDOW_MS_FIELD_NUMBER: _builtins.int
+    window_ms: _builtins.int
     """Ignores requests that were last made more than this many milliseconds ago. 0 includes all that are recorded."""
     def __init__(
         self,
         *,
-        window_ms: builtins.int = ...,
+        window_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["window_ms", b"window_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["window_ms", b"window_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListTrialDenialsRequest = ListTrialDenialsRequest
+Global___ListTrialDenialsRequest: _TypeAlias = ListTrialDenialsRequest  # noqa: Y015
 
-@typing.final
-class TrialDenials(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TrialDenials(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DENIALS_FIELD_NUMBER: builtins.int
-    ROLES_FIELD_NUMBER: builtins.int
-    PRINCIPALS_FIELD_NUMBER: builtins.int
-    NOTES_FIELD_NUMBER: builtins.int
-    COMPLETE_FIELD_NUMBER: builtins.int
-    complete: builtins.bool
+    DENIALS_FIELD_NUMBER: _builtins.int
+    ROLES_FIELD_NUMBER: _builtins.int
+    PRINCIPALS_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    complete: _builtins.bool
     """Whether all nodes responded, and no record was dropped at a limit."""
-    @property
-    def denials(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TrialDenial]:
+    @_builtins.property
+    def denials(self) -> _containers.RepeatedCompositeFieldContainer[Global___TrialDenial]:
         """The recorded requests that the current trial roles do not allow, sorted by principal."""
 
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of the trial roles."""
 
-    @property
-    def principals(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def principals(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The observed principals that hold a trial role."""
 
-    @property
-    def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Sentences on what the nodes could not observe."""
 
     def __init__(
         self,
         *,
-        denials: collections.abc.Iterable[global___TrialDenial] | None = ...,
-        roles: collections.abc.Iterable[builtins.str] | None = ...,
-        principals: collections.abc.Iterable[builtins.str] | None = ...,
-        notes: collections.abc.Iterable[builtins.str] | None = ...,
-        complete: builtins.bool = ...,
+        denials: _abc.Iterable[Global___TrialDenial] | None = ...,
+        roles: _abc.Iterable[_builtins.str] | None = ...,
+        principals: _abc.Iterable[_builtins.str] | None = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+        complete: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["complete", b"complete", "denials", b"denials", "notes", b"notes", "principals", b"principals", "roles", b"roles"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "denials", b"denials", "notes", b"notes", "principals", b"principals", "roles", b"roles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TrialDenials = TrialDenials
+Global___TrialDenials: _TypeAlias = TrialDenials  # noqa: Y015
 
-@typing.final
-class TrialDenial(google.protobuf.message.Message):
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+@_typing.final
+class TrialDenial(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PRINCIPAL_FIELD_NUMBER: builtins.int
-    PERMISSION_FIELD_NUMBER: builtins.int
-    RESOURCE_FIELD_NUMBER: builtins.int
-    CALL_FIELD_NUMBER: builtins.int
-    LAST_MS_FIELD_NUMBER: builtins.int
-    principal: builtins.str
-    permission: weft.v1.access_pb2.Permission.ValueType
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    PERMISSION_FIELD_NUMBER: _builtins.int
+    RESOURCE_FIELD_NUMBER: _builtins.int
+    CALL_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    principal: _builtins.str
+    permission: _access_pb2.Permission.ValueType
     """The permission that its trial roles lack."""
-    resource: builtins.str
+    resource: _builtins.str
     """Such as "topic default/orders", "service default/http:shop" or "the cluster"."""
-    call: builtins.str
+    call: _builtins.str
     """For a call, the latest example: "shop.Cart/Get" or "GET /cart/7"."""
-    last_ms: builtins.int
+    last_ms: _builtins.int
     """When the request was last made, as Unix time in milliseconds."""
     def __init__(
         self,
         *,
-        principal: builtins.str = ...,
-        permission: weft.v1.access_pb2.Permission.ValueType = ...,
-        resource: builtins.str = ...,
-        call: builtins.str = ...,
-        last_ms: builtins.int = ...,
+        principal: _builtins.str = ...,
+        permission: _access_pb2.Permission.ValueType = ...,
+        resource: _builtins.str = ...,
+        call: _builtins.str = ...,
+        last_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["call", b"call", "last_ms", b"last_ms", "permission", b"permission", "principal", b"principal", "resource", b"resource"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["call", b"call", "last_ms", b"last_ms", "permission", b"permission", "principal", b"principal", "resource", b"resource"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TrialDenial = TrialDenial
+Global___TrialDenial: _TypeAlias = TrialDenial  # noqa: Y015

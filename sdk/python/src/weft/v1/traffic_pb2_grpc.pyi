@@ -3,126 +3,110 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.v1.traffic_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.v1 import traffic_pb2 as _traffic_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class TrafficStub:
     """Reports the calls to services, summed over all nodes. Any node can serve these requests."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    GetTraffic: grpc.UnaryUnaryMultiCallable[
-        weft.v1.traffic_pb2.GetTrafficRequest,
-        weft.v1.traffic_pb2.TrafficReport,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> TrafficAsyncStub: ...
+    GetTraffic: _grpc.UnaryUnaryMultiCallable[_traffic_pb2.GetTrafficRequest, _traffic_pb2.TrafficReport]
     """Returns call rates, success rates and latencies by service, subset and instance."""
-
-    TapService: grpc.UnaryStreamMultiCallable[
-        weft.v1.traffic_pb2.TapServiceRequest,
-        weft.v1.traffic_pb2.TapBatch,
-    ]
+    TapService: _grpc.UnaryStreamMultiCallable[_traffic_pb2.TapServiceRequest, _traffic_pb2.TapBatch]
     """Streams a summary of each call to a service that ends on any node. Requires the tap permission for the service, and
     fails as soon as the caller loses it.
     """
-
-    SuggestRoles: grpc.UnaryUnaryMultiCallable[
-        weft.v1.traffic_pb2.SuggestRolesRequest,
-        weft.v1.traffic_pb2.SuggestedRoles,
-    ]
+    SuggestRoles: _grpc.UnaryUnaryMultiCallable[_traffic_pb2.SuggestRolesRequest, _traffic_pb2.SuggestedRoles]
     """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
     administrator and enforced access control.
     """
-
-    ListTrialDenials: grpc.UnaryUnaryMultiCallable[
-        weft.v1.traffic_pb2.ListTrialDenialsRequest,
-        weft.v1.traffic_pb2.TrialDenials,
-    ]
+    ListTrialDenials: _grpc.UnaryUnaryMultiCallable[_traffic_pb2.ListTrialDenialsRequest, _traffic_pb2.TrialDenials]
     """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
     enforced access control.
     """
 
-class TrafficAsyncStub:
+@_typing.type_check_only
+class TrafficAsyncStub(TrafficStub):
     """Reports the calls to services, summed over all nodes. Any node can serve these requests."""
 
-    GetTraffic: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.traffic_pb2.GetTrafficRequest,
-        weft.v1.traffic_pb2.TrafficReport,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    GetTraffic: _aio.UnaryUnaryMultiCallable[_traffic_pb2.GetTrafficRequest, _traffic_pb2.TrafficReport]  # type: ignore[assignment]
     """Returns call rates, success rates and latencies by service, subset and instance."""
-
-    TapService: grpc.aio.UnaryStreamMultiCallable[
-        weft.v1.traffic_pb2.TapServiceRequest,
-        weft.v1.traffic_pb2.TapBatch,
-    ]
+    TapService: _aio.UnaryStreamMultiCallable[_traffic_pb2.TapServiceRequest, _traffic_pb2.TapBatch]  # type: ignore[assignment]
     """Streams a summary of each call to a service that ends on any node. Requires the tap permission for the service, and
     fails as soon as the caller loses it.
     """
-
-    SuggestRoles: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.traffic_pb2.SuggestRolesRequest,
-        weft.v1.traffic_pb2.SuggestedRoles,
-    ]
+    SuggestRoles: _aio.UnaryUnaryMultiCallable[_traffic_pb2.SuggestRolesRequest, _traffic_pb2.SuggestedRoles]  # type: ignore[assignment]
     """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
     administrator and enforced access control.
     """
-
-    ListTrialDenials: grpc.aio.UnaryUnaryMultiCallable[
-        weft.v1.traffic_pb2.ListTrialDenialsRequest,
-        weft.v1.traffic_pb2.TrialDenials,
-    ]
+    ListTrialDenials: _aio.UnaryUnaryMultiCallable[_traffic_pb2.ListTrialDenialsRequest, _traffic_pb2.TrialDenials]  # type: ignore[assignment]
     """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
     enforced access control.
     """
 
-class TrafficServicer(metaclass=abc.ABCMeta):
+class TrafficServicer(metaclass=_abc_1.ABCMeta):
     """Reports the calls to services, summed over all nodes. Any node can serve these requests."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetTraffic(
         self,
-        request: weft.v1.traffic_pb2.GetTrafficRequest,
+        request: _traffic_pb2.GetTrafficRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.traffic_pb2.TrafficReport, collections.abc.Awaitable[weft.v1.traffic_pb2.TrafficReport]]:
+    ) -> _typing.Union[_traffic_pb2.TrafficReport, _abc.Awaitable[_traffic_pb2.TrafficReport]]:
         """Returns call rates, success rates and latencies by service, subset and instance."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def TapService(
         self,
-        request: weft.v1.traffic_pb2.TapServiceRequest,
+        request: _traffic_pb2.TapServiceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[weft.v1.traffic_pb2.TapBatch], collections.abc.AsyncIterator[weft.v1.traffic_pb2.TapBatch]]:
+    ) -> _typing.Union[_abc.Iterator[_traffic_pb2.TapBatch], _abc.AsyncIterator[_traffic_pb2.TapBatch]]:
         """Streams a summary of each call to a service that ends on any node. Requires the tap permission for the service, and
         fails as soon as the caller loses it.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SuggestRoles(
         self,
-        request: weft.v1.traffic_pb2.SuggestRolesRequest,
+        request: _traffic_pb2.SuggestRolesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.traffic_pb2.SuggestedRoles, collections.abc.Awaitable[weft.v1.traffic_pb2.SuggestedRoles]]:
+    ) -> _typing.Union[_traffic_pb2.SuggestedRoles, _abc.Awaitable[_traffic_pb2.SuggestedRoles]]:
         """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
         administrator and enforced access control.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListTrialDenials(
         self,
-        request: weft.v1.traffic_pb2.ListTrialDenialsRequest,
+        request: _traffic_pb2.ListTrialDenialsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.v1.traffic_pb2.TrialDenials, collections.abc.Awaitable[weft.v1.traffic_pb2.TrialDenials]]:
+    ) -> _typing.Union[_traffic_pb2.TrialDenials, _abc.Awaitable[_traffic_pb2.TrialDenials]]:
         """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator and
         enforced access control.
         """
 
-def add_TrafficServicer_to_server(servicer: TrafficServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_TrafficServicer_to_server(servicer: TrafficServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,68 +3,68 @@
 isort:skip_file
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import typing
-import weft.demo.v1.greeter_pb2
+from collections import abc as _abc
+from grpc import aio as _aio
+from weft.demo.v1 import greeter_pb2 as _greeter_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class GreeterStub:
     """The demo service that `weft dev` starts."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Greet: grpc.UnaryUnaryMultiCallable[
-        weft.demo.v1.greeter_pb2.GreetRequest,
-        weft.demo.v1.greeter_pb2.GreetResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> GreeterAsyncStub: ...
+    Greet: _grpc.UnaryUnaryMultiCallable[_greeter_pb2.GreetRequest, _greeter_pb2.GreetResponse]
     """Returns a greeting."""
-
-    CountDown: grpc.UnaryStreamMultiCallable[
-        weft.demo.v1.greeter_pb2.CountDownRequest,
-        weft.demo.v1.greeter_pb2.CountDownResponse,
-    ]
+    CountDown: _grpc.UnaryStreamMultiCallable[_greeter_pb2.CountDownRequest, _greeter_pb2.CountDownResponse]
     """Counts down to 0, sending one message per number."""
 
-class GreeterAsyncStub:
+@_typing.type_check_only
+class GreeterAsyncStub(GreeterStub):
     """The demo service that `weft dev` starts."""
 
-    Greet: grpc.aio.UnaryUnaryMultiCallable[
-        weft.demo.v1.greeter_pb2.GreetRequest,
-        weft.demo.v1.greeter_pb2.GreetResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Greet: _aio.UnaryUnaryMultiCallable[_greeter_pb2.GreetRequest, _greeter_pb2.GreetResponse]  # type: ignore[assignment]
     """Returns a greeting."""
-
-    CountDown: grpc.aio.UnaryStreamMultiCallable[
-        weft.demo.v1.greeter_pb2.CountDownRequest,
-        weft.demo.v1.greeter_pb2.CountDownResponse,
-    ]
+    CountDown: _aio.UnaryStreamMultiCallable[_greeter_pb2.CountDownRequest, _greeter_pb2.CountDownResponse]  # type: ignore[assignment]
     """Counts down to 0, sending one message per number."""
 
-class GreeterServicer(metaclass=abc.ABCMeta):
+class GreeterServicer(metaclass=_abc_1.ABCMeta):
     """The demo service that `weft dev` starts."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Greet(
         self,
-        request: weft.demo.v1.greeter_pb2.GreetRequest,
+        request: _greeter_pb2.GreetRequest,
         context: _ServicerContext,
-    ) -> typing.Union[weft.demo.v1.greeter_pb2.GreetResponse, collections.abc.Awaitable[weft.demo.v1.greeter_pb2.GreetResponse]]:
+    ) -> _typing.Union[_greeter_pb2.GreetResponse, _abc.Awaitable[_greeter_pb2.GreetResponse]]:
         """Returns a greeting."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CountDown(
         self,
-        request: weft.demo.v1.greeter_pb2.CountDownRequest,
+        request: _greeter_pb2.CountDownRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[weft.demo.v1.greeter_pb2.CountDownResponse], collections.abc.AsyncIterator[weft.demo.v1.greeter_pb2.CountDownResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_greeter_pb2.CountDownResponse], _abc.AsyncIterator[_greeter_pb2.CountDownResponse]]:
         """Counts down to 0, sending one message per number."""
 
-def add_GreeterServicer_to_server(servicer: GreeterServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_GreeterServicer_to_server(servicer: GreeterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
