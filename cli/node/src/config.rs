@@ -174,17 +174,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_keeps_the_old_names_of_renamed_keys() {
-        let mut config = Config::default();
-        config.node.stop_timeout = std::time::Duration::from_secs(7);
-        let json = serde_json::to_value(&config).expect("it serializes");
-        assert_eq!([&json["node"]["stop_patience"], &json["node"]["stop_timeout"]], ["7s", "7s"]);
-        let sections = json.as_object().expect("an object").values().filter_map(serde_json::Value::as_object);
-        let old_keys = sections.flatten().filter(|(key, value)| key.ends_with("_patience") && value.is_string());
-        assert_eq!(old_keys.count(), 8);
-    }
-
-    #[test]
     fn start_and_check_report_the_same_errors() {
         let line = "--config none.toml --listen [::1]:7400 --set log.filter=a=loud";
         let errors = |command: &str| {

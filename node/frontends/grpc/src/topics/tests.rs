@@ -235,7 +235,6 @@ async fn topics_are_created_listed_described_and_deleted() {
 #[tokio::test]
 async fn raising_event_size_limit_waits_for_shard_leaders() {
     let mut frontend = open().await;
-    // Configuring a topic requires feature level 2.
     for id in 1..=3 {
         let node = Some(NodeRecord { generation: 2, level_max: 2, ..record(id) });
         frontend.registry.run(Command::RegisterNode(RegisterNode { node }));

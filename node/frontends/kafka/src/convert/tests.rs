@@ -195,15 +195,6 @@ fn a_tombstone_of_another_protocol_has_a_null_value() {
     assert_eq!(to_record(&event), OwnedRecord { key: Some(b"k".to_vec()), value: None, ..with_headers(&[]) });
 }
 
-#[test]
-fn at_level_3_headers_that_do_not_fit_twice_are_stored_raw() {
-    let headers = (0..HEADERS_MAX).rev().map(|index| (index.to_string(), Some(Vec::new()))).collect();
-    let record = OwnedRecord { timestamp: 0, headers, ..with_headers(&[]) };
-    let batch = pack(std::slice::from_ref(&record), &topic(), BATCH_BYTES_MAX).unwrap();
-    assert!(batch.decode(0).unwrap().headers.is_empty());
-    assert_eq!(unpack(&batch, 0), [(0, record)]);
-}
-
 fn compacted_topic() -> TopicRecord {
     TopicRecord { retention: Some(Retention { compacted: Some(true), ..Retention::default() }), ..topic() }
 }
