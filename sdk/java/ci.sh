@@ -136,9 +136,9 @@ check_install() {
 
 # Runs the unit tests with the dependencies in the file $1.
 run_tests() {
-  local classes
-  mapfile -t classes < <(find "$sdk/src/test" -name '*Test.java' -printf 'weft.%f\n' | sed 's/\.java$//' | sort)
-  java "${quick[@]}" -ea -cp "$build/classes:$build/weft-sdk.jar:$(<"$1")" org.junit.runner.JUnitCore "${classes[@]}"
+  java "${quick[@]}" -ea -cp "$build/classes:$sdk/src/test/resources:$build/weft-sdk.jar:$(<"$1")" \
+    org.junit.platform.console.ConsoleLauncher execute --scan-class-path "$build/classes" --fail-if-no-tests \
+    --disable-banner --disable-ansi-colors --details=summary
 }
 
 # `test` has the newest protobuf and the oldest OpenTelemetry. This has the opposite, and then an unsupported protobuf.

@@ -23,6 +23,7 @@
     <protobuf.version>4.37.1</protobuf.version>
     <protobuf.oldest.version>3.25.1</protobuf.oldest.version>
     <opentelemetry.version>1.51.0</opentelemetry.version>
+    <junit.version>6.1.3</junit.version>
   </properties>
 
   <profiles>
@@ -89,9 +90,16 @@
       <scope>test</scope>
     </dependency>
     <dependency>
-      <groupId>junit</groupId>
-      <artifactId>junit</artifactId>
-      <version>4.13.2</version>
+      <groupId>org.junit.jupiter</groupId>
+      <artifactId>junit-jupiter</artifactId>
+      <version>${junit.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <!-- ci.sh runs the tests without Maven, on several class paths. -->
+    <dependency>
+      <groupId>org.junit.platform</groupId>
+      <artifactId>junit-platform-console</artifactId>
+      <version>${junit.version}</version>
       <scope>test</scope>
     </dependency>
   </dependencies>

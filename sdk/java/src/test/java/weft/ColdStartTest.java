@@ -1,8 +1,8 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertFalse;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.File;
 import java.io.IOException;
@@ -11,20 +11,16 @@ import java.net.URLClassLoader;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicLong;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.Test;
 
 /** The first connection of a JVM, which is simulated with a separate class loader. */
 public class ColdStartTest {
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-
   @Test
   public void slowClassLoadingDoesNotUseUpTheTimeout() throws Exception {
     try (ScriptedNode node = new ScriptedNode()) {
       SlowLoader loader = new SlowLoader(15);
       assertEquals("CONNECTED", loader.connect(node.address(), 8000));
-      assertTrue("the delays must exceed the timeout", loader.totalDelayMs.get() > 8000);
+      assertTrue(loader.totalDelayMs.get() > 8000, "the delays must exceed the timeout");
     }
   }
 

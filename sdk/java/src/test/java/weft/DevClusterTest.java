@@ -1,9 +1,9 @@
 package weft;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static weft.ScriptedNode.failure;
 
 import io.opentelemetry.api.trace.Span;
@@ -12,11 +12,9 @@ import java.util.Iterator;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import org.junit.AfterClass;
-import org.junit.BeforeClass;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
 import weft.WeftException.Code;
 import weft.testing.DevCluster;
 import weft.v1.DelayedEvent;
@@ -31,15 +29,13 @@ public class DevClusterTest {
   private static DevCluster cluster;
   private static WeftClient client;
 
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-
-  @BeforeClass
+  @BeforeAll
   public static void start() {
     cluster = DevCluster.start();
     client = cluster.connect();
   }
 
-  @AfterClass
+  @AfterAll
   public static void stop() {
     if (client != null) {
       client.close();

@@ -1,9 +1,9 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertFalse;
-import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.time.Duration;
@@ -11,11 +11,9 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Supplier;
-import org.junit.After;
-import org.junit.Before;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 import weft.WeftException.Code;
 import weft.WeftException.RetryClass;
 import weft.v1.Condition;
@@ -56,21 +54,19 @@ public class KeyLockTest {
     }
   }
 
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-
   private final MemoryKey key = new MemoryKey();
   private ScriptedNode node;
   private WeftClient client;
   private LockBuilder builder;
 
-  @Before
+  @BeforeEach
   public void connect() throws IOException {
     node = new ScriptedNode();
     client = node.client().connect();
     builder = new LockBuilder(client, key, new byte[] {1}).timeToLive(Duration.ofMillis(600_500));
   }
 
-  @After
+  @AfterEach
   public void disconnect() {
     client.close();
     node.close();

@@ -1,7 +1,7 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static weft.ScriptedNode.failure;
 import static weft.ScriptedNode.take;
 
@@ -12,11 +12,9 @@ import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicLong;
-import org.junit.After;
-import org.junit.Before;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 import weft.WeftException.Code;
 import weft.v1.AckPublishFrame;
 import weft.v1.Delivery;
@@ -28,20 +26,18 @@ import weft.v1.SubscribeResponse;
 public class OutputAcksTest {
   private static final OutputEvent OUTPUT = OutputEvent.of("invoices", WeftEvent.of("", "data"));
 
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-
   private ScriptedNode node;
   private WeftClient client;
   private EventStream<ReceivedEvent> deliveries;
   private ScriptedNode.Stream<SubscribeRequest, SubscribeResponse> stream;
 
-  @Before
+  @BeforeEach
   public void connect() throws IOException {
     node = new ScriptedNode();
     client = node.client().connect();
   }
 
-  @After
+  @AfterEach
   public void disconnect() {
     client.close();
     node.close();

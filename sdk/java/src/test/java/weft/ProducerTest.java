@@ -1,10 +1,10 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertFalse;
-import static org.junit.Assert.assertNotEquals;
-import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static weft.ScriptedNode.failure;
 
 import java.io.IOException;
@@ -13,11 +13,9 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
-import org.junit.After;
-import org.junit.Before;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 import weft.WeftException.Code;
 import weft.v1.ErrorCode;
 import weft.v1.EventBatch;
@@ -32,19 +30,17 @@ public class ProducerTest {
   private static final weft.v1.Error RETRY_SAME =
       weft.v1.Error.newBuilder().setRetry(weft.v1.Retry.RETRY_SAME).build();
 
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-
   private ScriptedNode node;
   private WeftClient client;
   private ScriptedNode.Stream<PublishStreamRequest, PublishStreamResponse> stream;
 
-  @Before
+  @BeforeEach
   public void connect() throws IOException {
     node = new ScriptedNode();
     client = node.client().connect();
   }
 
-  @After
+  @AfterEach
   public void disconnect() {
     client.close();
     node.close();
@@ -248,7 +244,7 @@ public class ProducerTest {
             .thenApply(flushed -> Thread.currentThread().getName());
     accept(node);
     answer(nextBatch(), receipt(0));
-    assertFalse(thread.join(), thread.join().matches("weft-event-loop|grpc-.*"));
+    assertFalse(thread.join().matches("weft-event-loop|grpc-.*"), thread.join());
   }
 
   @Test
@@ -294,6 +290,6 @@ public class ProducerTest {
     node.featureLevel = 5;
     WeftException error = assertThrows(WeftException.class, node.client()::connect);
     assertEquals(Code.FEATURE_LEVEL, error.code());
-    assertTrue(error.getMessage(), error.getMessage().contains("0.6.0 at feature level 5"));
+    assertTrue(error.getMessage().contains("0.6.0 at feature level 5"), error.getMessage());
   }
 }

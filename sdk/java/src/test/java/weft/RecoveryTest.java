@@ -1,11 +1,11 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertNotSame;
-import static org.junit.Assert.assertNull;
-import static org.junit.Assert.assertSame;
-import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNotSame;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static weft.ScriptedNode.failure;
 import static weft.ScriptedNode.take;
 
@@ -29,12 +29,10 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
-import org.junit.After;
-import org.junit.Before;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.TemporaryFolder;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
 import weft.WeftException.Code;
 import weft.v1.SubscribeResponse;
 
@@ -43,17 +41,16 @@ public class RecoveryTest {
   private static final ServerAddress B = ServerAddress.parse("b:1");
   private static final ServerAddress C = ServerAddress.parse("c:1");
 
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-  @Rule public final TemporaryFolder directory = new TemporaryFolder();
+  @TempDir private Path directory;
 
   private ScriptedNode node;
 
-  @Before
+  @BeforeEach
   public void start() throws IOException {
     node = new ScriptedNode();
   }
 
-  @After
+  @AfterEach
   public void stop() {
     node.close();
   }
@@ -123,7 +120,7 @@ public class RecoveryTest {
 
   @Test
   public void recoversFromARejectedTokenAndReportsItsStates() throws IOException {
-    Path token = Files.writeString(directory.newFile().toPath(), "weft_first");
+    Path token = Files.writeString(directory.resolve("token"), "weft_first");
     BlockingQueue<String> states = new LinkedBlockingQueue<>();
     WeftClient client =
         node.client()
@@ -159,21 +156,20 @@ public class RecoveryTest {
 
   @Test
   public void readsRenewedTlsFilesOnlyWhenTheyMatch() throws Exception {
-    Path root = directory.getRoot().toPath();
     weftCa("init", "--for-clients");
     weftCa("issue", "old", "--dns", "old.test");
     weftCa("issue", "new", "--dns", "new.test");
-    Path certificate = root.resolve("old.pem");
-    Path key = root.resolve("old.key");
-    TlsFiles files = new TlsFiles(root.resolve("ca.pem"), certificate, key);
+    Path certificate = directory.resolve("old.pem");
+    Path key = directory.resolve("old.key");
+    TlsFiles files = new TlsFiles(directory.resolve("ca.pem"), certificate, key);
     ChannelCredentials before = files.get();
 
-    Files.copy(root.resolve("new.pem"), certificate, StandardCopyOption.REPLACE_EXISTING);
+    Files.copy(directory.resolve("new.pem"), certificate, StandardCopyOption.REPLACE_EXISTING);
     assertSame(before, files.get());
     WeftException mismatch =
         assertThrows(WeftException.class, () -> new TlsFiles(null, certificate, key));
-    assertTrue(mismatch.getMessage(), mismatch.getMessage().contains("is not the key of"));
-    String renewed = Files.readString(root.resolve("new.key"));
+    assertTrue(mismatch.getMessage().contains("is not the key of"), mismatch.getMessage());
+    String renewed = Files.readString(directory.resolve("new.key"));
     Files.writeString(key, renewed.substring(0, renewed.length() / 2));
     assertSame(before, files.get());
     Files.writeString(key, "\uFEFF" + renewed.replace("\n", "\r\n"));
@@ -184,7 +180,7 @@ public class RecoveryTest {
     List<String> command =
         new ArrayList<>(List.of(System.getenv().getOrDefault("WEFT_BIN", "weft"), "ca"));
     command.addAll(List.of(arguments));
-    command.addAll(List.of("--dir", directory.getRoot().toString()));
+    command.addAll(List.of("--dir", directory.toString()));
     assertEquals(0, new ProcessBuilder(command).start().waitFor());
   }
 
@@ -200,7 +196,7 @@ public class RecoveryTest {
         };
     WeftException error = assertThrows(WeftException.class, builder::connect);
     assertEquals(Code.FAILED_PRECONDITION, error.code());
-    assertTrue(error.getMessage(), error.getMessage().contains("missing/Library"));
+    assertTrue(error.getMessage().contains("missing/Library"), error.getMessage());
   }
 
   @Test

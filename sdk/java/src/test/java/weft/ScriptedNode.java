@@ -1,7 +1,7 @@
 package weft;
 
-import static org.junit.Assert.assertNotNull;
-import static org.junit.Assert.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import io.grpc.Context;
 import io.grpc.Contexts;
@@ -147,7 +147,7 @@ final class ScriptedNode implements AutoCloseable {
   static <T> T take(BlockingQueue<T> queue) {
     try {
       T element = queue.poll(60, TimeUnit.SECONDS);
-      assertNotNull("nothing arrived", element);
+      assertNotNull(element, "nothing arrived");
       return element;
     } catch (InterruptedException interrupted) {
       throw new AssertionError(interrupted);

@@ -1,10 +1,10 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import java.util.List;
-import org.junit.Test;
+import org.junit.jupiter.api.Test;
 import weft.WeftException.Code;
 import weft.v1.Topic;
 
@@ -33,9 +33,9 @@ public class SerializerTest {
         List.of("", "espresso", "{item: 'a'}", "{} {}", "[]", "{\"count\": \"a\"}")) {
       WeftEvent event = WeftEvent.of("", text);
       assertEquals(
-          text,
           Code.INVALID_ARGUMENT,
-          assertThrows(text, WeftException.class, () -> event.decode(ORDERS)).code());
+          assertThrows(WeftException.class, () -> event.decode(ORDERS), text).code(),
+          text);
     }
     WeftEvent notUtf8 = WeftEvent.of("", new byte[] {'"', (byte) 0xff, '"'});
     assertThrows(WeftException.class, () -> notUtf8.decode(EventSerializer.json(String.class)));

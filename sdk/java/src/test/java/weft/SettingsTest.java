@@ -1,14 +1,14 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertFalse;
-import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
-import org.junit.Test;
+import org.junit.jupiter.api.Test;
 import weft.WeftException.Code;
 import weft.v1.ErrorCode;
 
@@ -20,7 +20,7 @@ public class SettingsTest {
         new ServerAddress("https", "[::1]", 7400), ServerAddress.parse("https://[::1]:7400/"));
     for (String text :
         List.of("a", "a:+80", "a:0", "a:65536", ":80", "::1:80", "[a]:80", "a/b:80", "a b:80")) {
-      assertThrows(text, WeftException.class, () -> ServerAddress.parse(text));
+      assertThrows(WeftException.class, () -> ServerAddress.parse(text), text);
     }
   }
 

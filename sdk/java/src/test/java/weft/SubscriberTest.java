@@ -1,10 +1,10 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertFalse;
-import static org.junit.Assert.assertSame;
-import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static weft.ScriptedNode.failure;
 import static weft.ScriptedNode.take;
 
@@ -20,11 +20,9 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
-import org.junit.After;
-import org.junit.Before;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
 import weft.WeftException.Code;
 import weft.v1.AckAnswer;
 import weft.v1.AckFrame;
@@ -36,20 +34,18 @@ import weft.v1.SubscribeRequest;
 import weft.v1.SubscribeResponse;
 
 public class SubscriberTest {
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-
   private final BlockingQueue<String> steps = new LinkedBlockingQueue<>();
   private ScriptedNode node;
   private WeftClient client;
   private ScriptedNode.Stream<SubscribeRequest, SubscribeResponse> stream;
 
-  @Before
+  @BeforeEach
   public void connect() throws IOException {
     node = new ScriptedNode();
     client = node.client().connect();
   }
 
-  @After
+  @AfterEach
   public void disconnect() {
     if (stream != null) {
       stream.endAfterHalfClose();
@@ -109,7 +105,7 @@ public class SubscriberTest {
     SubscribeRequest request;
     do {
       request = stream.nextOrWindow();
-      assertTrue(request.toString(), request.hasWindow());
+      assertTrue(request.hasWindow(), request.toString());
     } while (request.getWindow() > 0);
   }
 
@@ -134,7 +130,7 @@ public class SubscriberTest {
     deliver(1, "bad", "good");
     NackFrame nack = stream.next().getNack();
     String reason = "AssertionError: out of beans \\(SubscriberTest.java:\\d+ in .+\\)";
-    assertTrue(nack.getReason(), nack.getReason().matches(reason));
+    assertTrue(nack.getReason().matches(reason), nack.getReason());
     assertEquals(range(1, 0, 0), nack.getRangesList());
     assertEquals(range(1, 1, 1), confirmAck().getRangesList());
   }
@@ -217,7 +213,7 @@ public class SubscriberTest {
         prefetch.onFinished(1, row[0]);
       }
       int spare = prefetch.spare("fast", 0, 0);
-      assertTrue(spare + " with jobs of " + row[0] + " ns", row[1] <= spare && spare <= row[2]);
+      assertTrue(row[1] <= spare && spare <= row[2], spare + " with jobs of " + row[0] + " ns");
 
       prefetch.onOverdue("slow", 0);
       assertEquals(0, prefetch.spare("fast", 1, 0));
@@ -468,9 +464,9 @@ public class SubscriberTest {
     deliver(1, "a");
     assertEquals(range(1, 0, 0), confirmAck().getRangesList());
     assertTrue(
-        "a thread keeps the JVM alive until the client has closed",
         Thread.getAllStackTraces().keySet().stream()
-            .anyMatch(thread -> thread.getName().equals("weft-close") && !thread.isDaemon()));
+            .anyMatch(thread -> thread.getName().equals("weft-close") && !thread.isDaemon()),
+        "a thread keeps the JVM alive until the client has closed");
     stream.endAfterHalfClose();
     consumer.await();
   }

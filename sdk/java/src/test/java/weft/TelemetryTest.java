@@ -1,8 +1,8 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertFalse;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.opentelemetry.api.GlobalOpenTelemetry;
 import io.opentelemetry.api.baggage.Baggage;
@@ -20,21 +20,17 @@ import io.opentelemetry.sdk.testing.exporter.InMemoryMetricReader;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
-import org.junit.After;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
 import weft.testing.DevCluster;
 import weft.v1.Event;
 
 public class TelemetryTest {
   private static final String TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-
   private final InMemoryMetricReader reader = InMemoryMetricReader.create();
 
-  @After
+  @AfterEach
   public void reset() {
     GlobalOpenTelemetry.resetForTest();
   }

@@ -1,9 +1,9 @@
 package weft;
 
-import static org.junit.Assert.assertEquals;
-import static org.junit.Assert.assertFalse;
-import static org.junit.Assert.assertThrows;
-import static org.junit.Assert.assertTrue;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static weft.ScriptedNode.failure;
 
 import java.io.IOException;
@@ -14,12 +14,10 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
-import org.junit.After;
-import org.junit.Before;
-import org.junit.Rule;
-import org.junit.Test;
-import org.junit.rules.TemporaryFolder;
-import org.junit.rules.Timeout;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
 import weft.WeftException.Code;
 import weft.v1.ErrorCode;
 import weft.v1.EventsGrpc;
@@ -35,20 +33,19 @@ public class TokenFileTest {
 
   private static final WeftEvent EVENT = WeftEvent.of("key", "data");
 
-  @Rule public final Timeout timeout = Timeout.seconds(180);
-  @Rule public final TemporaryFolder directory = new TemporaryFolder();
+  @TempDir private Path directory;
 
   private ScriptedNode node;
   private Path file;
   private WeftClient client;
 
-  @Before
+  @BeforeEach
   public void start() throws IOException {
     node = new ScriptedNode();
-    file = Files.writeString(directory.getRoot().toPath().resolve("token"), "weft_first\n");
+    file = Files.writeString(directory.resolve("token"), "weft_first\n");
   }
 
-  @After
+  @AfterEach
   public void stop() {
     if (client != null) {
       client.close();
@@ -160,7 +157,7 @@ public class TokenFileTest {
       while (node.publishers.isEmpty() && !published.isDone()) {
         Thread.sleep(5);
       }
-      assertFalse(published.toString(), published.isDone());
+      assertFalse(published.isDone(), published.toString());
       ScriptedNode.Stream<PublishStreamRequest, PublishStreamResponse> stream =
           ScriptedNode.take(node.publishers);
       assertEquals(token, stream.token);
@@ -208,7 +205,7 @@ public class TokenFileTest {
   private void assertConnectFails(String problem) {
     WeftException error = assertThrows(WeftException.class, builder()::connect);
     assertEquals(Code.INVALID_ARGUMENT, error.code());
-    assertTrue(error.getMessage(), error.getMessage().contains(file + " " + problem));
+    assertTrue(error.getMessage().contains(file + " " + problem), error.getMessage());
     assertFalse(error.getMessage().contains("secret"));
   }
 }
