@@ -75,6 +75,10 @@ final class ScriptedNode implements AutoCloseable {
       responses.onNext(response);
     }
 
+    void awaitHalfClose() {
+      halfClosed.join();
+    }
+
     /** Ends the stream as soon as the client half-closes it. */
     void endAfterHalfClose() {
       halfClosed.thenRun(responses::onCompleted);

@@ -377,6 +377,8 @@ public class SubscriberTest {
     running.ack();
     assertEquals(range(1, 0, 0), confirmAck().getRangesList());
 
+    // A consumer that resumes before its half-close keeps the stream.
+    stream.awaitHalfClose();
     stream.endAfterHalfClose();
     deliveries.resume();
     accept();
