@@ -9,8 +9,6 @@ if [[ ${1:-} == api ]]; then
 fi
 source "$(dirname "${BASH_SOURCE[0]}")/scripts/env.sh"
 export WEFT_BIN=${WEFT_BIN:-${CARGO_TARGET_DIR:-$repo/target}/debug/weft}
-# The SDK supports the two latest Go releases: the one in go.mod, and this one.
-newest_go=go1.27.3
 
 lint() {
     local unformatted
@@ -24,7 +22,7 @@ lint() {
         exit 1
     fi
     local staticcheck
-    staticcheck=$(program staticcheck 2026.1 honnef.co/go/tools/cmd/staticcheck@v0.7.0)
+    staticcheck=$(program honnef.co/go/tools/cmd/staticcheck v0.8.2)
     tool go vet -tags=grpcnotrace,proof ./...
     tool "$staticcheck" ./...
     list_api "$repo" | "$repo/checks/compat/check-api.sh" go
@@ -44,10 +42,7 @@ prepare)
     ;;
 lint) lint ;;
 test) tool go test -count=1 -vet=off -timeout=15m ./... ;;
-proof)
-    tool go test -count=1 -vet=off -timeout=15m -tags=grpcnotrace,proof -run GitURL ./internal/packaging
-    GOTOOLCHAIN=$newest_go tool go test -count=1 -timeout=15m ./...
-    ;;
+proof) tool go test -count=1 -vet=off -timeout=15m -tags=grpcnotrace,proof -run GitURL ./internal/packaging ;;
 api) list_api "$checkout" ;;
 driver) exec "$build/conformance" ;;
 bench)

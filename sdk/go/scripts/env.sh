@@ -14,19 +14,14 @@ tool() {
     GOGC=400 "$@"
 }
 
-# Usage: program NAME VERSION GO_PACKAGE. Installs a program and prints its path. The build from conda-forge is
-# preferred, because compiling takes about a minute.
+# Usage: program GO_PACKAGE VERSION. Installs a program unless it exists, and prints its path.
 program() {
-    local prefix=$build/$1-$2
-    if [[ ! -x $prefix/bin/$1 ]]; then
-        rm -rf "$prefix"
-        if command -v micromamba >/dev/null; then
-            micromamba create --quiet --yes --no-deps --prefix "$prefix" -c conda-forge "$1=$2" >&2 || return
-        else
-            GOBIN=$prefix/bin tool go install "$3" || return
-        fi
+    local name=${1##*/}
+    local directory=$build/$name-$2
+    if [[ ! -x $directory/$name ]]; then
+        GOBIN=$directory tool go install "$1@$2" || return
     fi
-    echo "$prefix/bin/$1"
+    echo "$directory/$name"
 }
 
 # Prints one hash of the generator's inputs and outputs.

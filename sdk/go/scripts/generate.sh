@@ -3,7 +3,7 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
-buf=$(program buf 1.66.0 github.com/bufbuild/buf/cmd/buf@v1.66.0)
+buf=$(program github.com/bufbuild/buf/cmd/buf v1.76.0)
 export GOBIN=$build/plugins
 tool go install google.golang.org/protobuf/cmd/protoc-gen-go
 tool go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2

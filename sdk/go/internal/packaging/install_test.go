@@ -78,7 +78,7 @@ func TestInstallsFromSourceDirectory(t *testing.T) {
 	run(t, project, []string{"SDK=" + sdk}, "bash", "-ec", strings.ReplaceAll(install, "/path/to/weft/sdk/go", `"$SDK"`))
 	runExample(t, project, nil)
 
-	guide := "package guide\nimport (\"context\"; \"fmt\"; \"os/signal\"; \"syscall\"; \"time\"; \"" + module + "\")\n"
+	guide := "package guide\nimport (\"context\"; \"fmt\"; \"os/signal\"; \"syscall\"; \"" + module + "\")\n"
 	for _, block := range codeBlocks(t, filepath.Join(sdk, "../../docs/clients/go.md"), "go") {
 		guide += "func _(ctx context.Context) error {\n" + block + "}\n"
 	}
