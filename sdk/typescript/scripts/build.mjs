@@ -2,11 +2,10 @@
 // compiler first, so a fresh clone needs that step here.
 import { execFileSync, execSync } from "node:child_process";
 import { existsSync, rmSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import process from "node:process";
-import { fileURLToPath } from "node:url";
 
-const root = join(dirname(fileURLToPath(import.meta.url)), "..");
+const root = join(import.meta.dirname, "..");
 const compiler = join(root, "node_modules/typescript/bin/tsc");
 // Standard output belongs to npm, which prints the tarball's name there.
 const options = { cwd: root, stdio: ["ignore", 2, 2] };

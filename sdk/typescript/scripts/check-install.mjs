@@ -48,10 +48,11 @@ async function check(name, ...installArguments) {
     process.stdout.write(`the README's example runs after installing from the ${name}\n`);
 }
 
-/** With `--module commonjs`, TypeScript ignores the `exports` of package.json. */
+/** With `--moduleResolution node10`, TypeScript ignores the `exports` of package.json. */
 async function checkTypes(project) {
     await writeFile(join(project, "program.ts"), TYPED_PROGRAM);
     const options = "--noEmit --strict --skipLibCheck --target es2022 --module commonjs --types node".split(" ");
+    options.push("--moduleResolution", "node10", "--ignoreDeprecations", "6.0");
     const tsc = resolve("node_modules/.bin/tsc");
     await run(project, tsc, ...options, "--typeRoots", resolve("node_modules/@types"), "program.ts");
 }

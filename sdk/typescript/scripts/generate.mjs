@@ -2,13 +2,12 @@
 import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import process from "node:process";
-import { fileURLToPath } from "node:url";
 
 const GENERATORS = ["@bufbuild/buf@1.76.0", "@bufbuild/protoc-gen-es@2.17.0"];
 
-const root = join(dirname(fileURLToPath(import.meta.url)), "..");
+const root = join(import.meta.dirname, "..");
 const protos = join(root, "../../proto/proto");
 const output = join(root, "src/generated");
 const digestFile = join(output, "sources.sha256");

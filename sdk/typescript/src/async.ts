@@ -2,15 +2,15 @@ import { setMaxListeners } from "node:events";
 
 /** A promise with its settling functions. Rejecting it while nothing awaits it is not an unhandled rejection. */
 export class Deferred<T = void> {
-    resolve!: (value: T) => void;
-    reject!: (reason: unknown) => void;
+    readonly resolve: (value: T) => void;
+    readonly reject: (reason: unknown) => void;
     readonly promise: Promise<T>;
 
     constructor() {
-        this.promise = new Promise<T>((resolve, reject) => {
-            this.resolve = resolve;
-            this.reject = reject;
-        });
+        const { promise, resolve, reject } = Promise.withResolvers<T>();
+        this.promise = promise;
+        this.resolve = resolve;
+        this.reject = reject;
         this.promise.catch(ignore);
     }
 }

@@ -182,6 +182,10 @@ export function controlledHandler() {
     const starts = new EventEmitter();
     const started = on(starts, "start");
     const handler = (delivery: Delivery) => new Promise((finish) => starts.emit("start", { delivery, finish }));
-    const next = async () => (await started.next()).value[0] as { delivery: Delivery; finish: () => void };
+    const next = async () => {
+        const { done, value } = await started.next();
+        assert.ok(!done);
+        return value[0] as { delivery: Delivery; finish: () => void };
+    };
     return { handler, next };
 }

@@ -5,7 +5,7 @@ let markers = 0;
 
 /**
  * Recognizes calls that come from one consumer's handlers, by a function name in the asynchronous stack trace.
- * `AsyncLocalStorage` could do the same, but on Node.js 20 it slows every promise of the process.
+ * `AsyncLocalStorage` would also match the timers and listeners that a handler sets up, whose `close` must wait for it.
  */
 export class HandlerMarker {
     private readonly name = `weftHandler${++markers}Call`;
