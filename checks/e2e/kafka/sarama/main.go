@@ -42,6 +42,8 @@ func run(ctx context.Context, brokers []string, topic, version, firstOffset stri
 			return err
 		}
 	}
+	// Without negotiation, sarama sends the API versions of config.Version, whether or not the broker lists them.
+	config.ApiVersionsRequest = config.Version.IsAtLeast(sarama.DefaultVersion)
 	if err := createTopic(brokers, topic, config); err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-//! sarama 1.45 produces and consumes through a node kill. It does not negotiate API versions, but derives them from a setting.
+//! sarama produces and consumes through a node kill, with and without negotiating API versions.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,9 @@ use super::jobs::{Job, eventually, script};
 use super::node_kill::without_coordinator;
 use super::{Break, all_of};
 
-/// Values of `Config.Version`: its default, the first with flexible API versions, and the highest.
-const VERSIONS: [&str; 3] = ["default", "2.4.0", "4.0.0"];
+/// Values of `Config.Version`: its default, one without flexible API versions, the first with them, and the highest.
+/// Below the default, the program does not negotiate API versions, but derives them from this setting.
+const VERSIONS: [&str; 4] = ["default", "2.1.0", "2.4.0", "4.3.1"];
 const PARTITIONS: usize = 3;
 
 #[derive(Deserialize)]
