@@ -56,7 +56,7 @@ public final class Benchmark {
       long startNanos = System.nanoTime();
       CountDownLatch remaining = new CountDownLatch(events);
       GroupConsumer consumer =
-          client.consumer(NAME, NAME).prefetch(WINDOW).start(delivery -> remaining.countDown());
+          client.consumer(NAME, NAME).prefetch(WINDOW).start(_ -> remaining.countDown());
       remaining.await();
       consumer.close();
       return new Rates(published, rate(events, startNanos));
@@ -67,7 +67,7 @@ public final class Benchmark {
     Connection connection = Nats.connect(Options.builder().server(address).build());
     try {
       JetStream stream = connection.jetStream();
-      long published = publish(events, index -> stream.publishAsync(NAME, DATA));
+      long published = publish(events, _ -> stream.publishAsync(NAME, DATA));
 
       long startNanos = System.nanoTime();
       CountDownLatch remaining = new CountDownLatch(events);

@@ -98,7 +98,7 @@ public final class Driver {
     if (command.text("op").equals("publish")) {
       Executor publisher =
           publishers.computeIfAbsent(
-              command.text("client"), name -> Executors.newSingleThreadExecutor());
+              command.text("client"), _ -> Executors.newSingleThreadExecutor());
       result =
           CompletableFuture.supplyAsync(() -> publish(command), publisher).thenCompose(all -> all);
     } else {
@@ -205,11 +205,11 @@ public final class Driver {
   }
 
   private CompletableFuture<Void> stopSignal(long id) {
-    return stopSignals.computeIfAbsent(id, key -> new CompletableFuture<>());
+    return stopSignals.computeIfAbsent(id, _ -> new CompletableFuture<>());
   }
 
   private CompletableFuture<Consumer<Boolean>> pauser(long id) {
-    return pausers.computeIfAbsent(id, key -> new CompletableFuture<>());
+    return pausers.computeIfAbsent(id, _ -> new CompletableFuture<>());
   }
 
   private void allowPause(Json command, Runnable pause, Runnable resume) {
@@ -250,7 +250,7 @@ public final class Driver {
     }
     List<String> changes = new CopyOnWriteArrayList<>();
     CompletableFuture<Void> closeReport = new CompletableFuture<>();
-    builder.onStateChange((state, cause) -> {
+    builder.onStateChange((state, _) -> {
       changes.add(name(state));
       if (state == ConnectionState.CLOSED) {
         closeReport.complete(null);
@@ -261,7 +261,7 @@ public final class Driver {
     clients.put(name, builder.connect());
     stateChanges.put(name, changes);
     closeReports.put(name, closeReport);
-    compressing.compute(name, (key, old) -> command.flag("compression") ? new HashMap<>() : null);
+    compressing.compute(name, (_, _) -> command.flag("compression") ? new HashMap<>() : null);
   }
 
   private static void configure(Json command, CreateTopicRequest.Builder request) {
@@ -292,8 +292,7 @@ public final class Driver {
             .map(event -> publish(command, Codec.event(event)).handle(Codec::result))
             .toList();
     return CompletableFuture.allOf(results.toArray(CompletableFuture<?>[]::new))
-        .thenApply(
-            done -> Map.of("results", results.stream().map(CompletableFuture::join).toList()));
+        .thenApply(_ -> Map.of("results", results.stream().map(CompletableFuture::join).toList()));
   }
 
   private CompletableFuture<PublishReceipt> publish(Json command, WeftEvent event) {
@@ -311,7 +310,7 @@ public final class Driver {
     WeftProducer producer =
         producers.computeIfAbsent(
             topic + " " + ack,
-            key -> client.producer(topic).ack(ack).compression(PublishCompression.GZIP).build());
+            _ -> client.producer(topic).ack(ack).compression(PublishCompression.GZIP).build());
     return timeout == null ? producer.publish(event) : producer.publishWithin(event, timeout);
   }
 

@@ -47,7 +47,7 @@ public final class CallQueue {
 
   /** Stores a gRPC call once, also across a failover, and returns it with its ID. */
   public CompletableFuture<QueuedCall> submit(String service, String method, MessageLite request) {
-    return submit(service, method, request.toByteArray(), options -> {});
+    return submit(service, method, request.toByteArray(), _ -> {});
   }
 
   /**
@@ -96,7 +96,7 @@ public final class CallQueue {
   }
 
   private void poll(String id, Deadline deadline, CompletableFuture<QueuedCall> result) {
-    long waitMs = Math.max(1, Math.min(deadline.timeRemaining(TimeUnit.MILLISECONDS), POLL_MS_MAX));
+    long waitMs = Math.clamp(deadline.timeRemaining(TimeUnit.MILLISECONDS), 1, POLL_MS_MAX);
     GetCallRequest request = GetCallRequest.newBuilder().setId(id).setWaitMs((int) waitMs).build();
     send(CallsGrpc.getGetCallMethod(), request, waitMs + timeoutMs)
         .whenComplete((call, error) -> {

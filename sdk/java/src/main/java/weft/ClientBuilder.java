@@ -31,7 +31,7 @@ public final class ClientBuilder {
   private int requestTimeoutMs = 10_000;
   private int closeTimeoutMs = 10_000;
   private boolean isCloseTimeoutDefault = true;
-  private BiConsumer<ConnectionState, WeftException> stateListener = (state, cause) -> {};
+  private BiConsumer<ConnectionState, WeftException> stateListener = (_, _) -> {};
 
   ClientBuilder(Map<String, String> environment) {
     this.environment = environment;

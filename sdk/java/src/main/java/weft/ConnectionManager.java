@@ -104,7 +104,7 @@ final class ConnectionManager {
     }
     CompletableFuture<NodeConnection> waiter = new CompletableFuture<>();
     waiters.add(waiter);
-    waiter.whenComplete((connection, error) -> waiters.remove(waiter));
+    waiter.whenComplete((_, _) -> waiters.remove(waiter));
     return waiter;
   }
 
@@ -115,7 +115,7 @@ final class ConnectionManager {
       Runnable fail = () -> waiter.completeExceptionally(unreachable());
       Future<?> timer =
           isWarm ? loop.after(timeoutMs, fail) : ColdStartTimer.start(loop, timeoutMs, fail);
-      waiter.whenComplete((connection, error) -> timer.cancel(false));
+      waiter.whenComplete((_, _) -> timer.cancel(false));
     }
     return waiter;
   }
@@ -201,7 +201,7 @@ final class ConnectionManager {
         loop.after(
             (long) connectTicks() * TICK_MS,
             () -> lookup.completeExceptionally(Errors.unreachable("the name lookup timed out")));
-    lookup.whenComplete((endpoints, error) -> timer.cancel(false));
+    lookup.whenComplete((_, _) -> timer.cancel(false));
     continueAfter(
         lookup,
         address,
@@ -224,7 +224,7 @@ final class ConnectionManager {
       CompletableFuture<T> step, ServerAddress address, Consumer<T> continuation) {
     step.thenAcceptAsync(continuation, loop)
         .whenCompleteAsync(
-            (value, error) -> {
+            (_, error) -> {
               if (error != null) {
                 onAttemptFailed(address, explain(error.getCause()));
               }

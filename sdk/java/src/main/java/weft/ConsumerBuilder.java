@@ -136,7 +136,7 @@ public final class ConsumerBuilder {
    */
   public GroupConsumer start(DeliveryHandler handler) {
     Objects.requireNonNull(handler, "handler");
-    return dispatch(batch -> handleInContext(handler, batch.get(0)), BatchLimits.SINGLE);
+    return dispatch(batch -> handleInContext(handler, batch.getFirst()), BatchLimits.SINGLE);
   }
 
   /**

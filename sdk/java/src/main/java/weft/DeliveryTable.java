@@ -118,7 +118,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
       waiting.removeIf(ReceivedEvent::isStale);
     }
     if (!prefetch.priorities.isEmpty() && !deliveries.isEmpty()) {
-      applyPriorities(deliveries.get(0).topic());
+      applyPriorities(deliveries.getFirst().topic());
     }
     notifyAll();
   }
@@ -144,7 +144,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
   }
 
   private PartitionState partition(GroupStream stream, int index) {
-    return partitions.computeIfAbsent(new PartitionId(stream, index), id -> new PartitionState());
+    return partitions.computeIfAbsent(new PartitionId(stream, index), _ -> new PartitionState());
   }
 
   private PartitionState advance(GroupStream stream, int index, long epoch, int dispatch) {
@@ -432,7 +432,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
   /** Settles the deliveries of a handler that has returned, unless they are settled or stale. */
   synchronized void finishHandler(HandlerCall call, NackFrame failure) {
     runningHandlers--;
-    long elapsedNanos = System.nanoTime() - call.deliveries.get(0).takenNanos;
+    long elapsedNanos = System.nanoTime() - call.deliveries.getFirst().takenNanos;
     prefetch.onFinished(call.deliveries.size(), elapsedNanos);
     sendSoon();
     // An interrupt that was meant for this handler must not reach the thread's next task.
@@ -442,7 +442,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
       delivery.call = null;
       settle(new Outcome(delivery, ByteString.EMPTY, List.of(), failure));
       if (delivery.isStale()) {
-        cancelled.compute(OrderingKey.of(delivery), (key, count) -> count == 1 ? null : count - 1);
+        cancelled.compute(OrderingKey.of(delivery), (_, count) -> count == 1 ? null : count - 1);
         hasUnblocked = true;
       }
     }
@@ -511,7 +511,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
     onDemandChanged.run();
     Map<GroupStream, List<Outcome>> byStream = new HashMap<>();
     for (Outcome outcome : gathered) {
-      byStream.computeIfAbsent(outcome.delivery().stream, key -> new ArrayList<>()).add(outcome);
+      byStream.computeIfAbsent(outcome.delivery().stream, _ -> new ArrayList<>()).add(outcome);
     }
     byStream.forEach(GroupStream::settle);
   }

@@ -153,7 +153,7 @@ final class Errors {
     if (timeout.isNegative() || timeout.isZero()) {
       throw invalid("the timeout is " + timeout + "; use a positive duration");
     }
-    return (int) Math.max(1, Math.min(TimeUnit.MILLISECONDS.convert(timeout), Integer.MAX_VALUE));
+    return Math.clamp(TimeUnit.MILLISECONDS.convert(timeout), 1, Integer.MAX_VALUE);
   }
 
   private static Code code(String name) {

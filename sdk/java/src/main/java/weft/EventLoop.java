@@ -57,7 +57,7 @@ final class EventLoop implements Executor {
           0,
           BLOCKED_CALLBACK_THREADS_MAX,
           1,
-          pool -> true,
+          _ -> true,
           IDLE_SECONDS,
           TimeUnit.SECONDS);
 
@@ -103,7 +103,7 @@ final class EventLoop implements Executor {
   CompletableFuture<Void> within(CompletableFuture<?> future, long timeoutMs) {
     CompletableFuture<Void> done = new CompletableFuture<>();
     Future<?> timer = after(timeoutMs, () -> done.complete(null));
-    future.whenComplete((value, error) -> {
+    future.whenComplete((_, _) -> {
       timer.cancel(false);
       done.complete(null);
     });
@@ -114,7 +114,7 @@ final class EventLoop implements Executor {
   <T> CompletableFuture<T> withDeadline(
       CompletableFuture<T> exposed, long timeoutMs, String problem) {
     Future<?> timer = failAfter(exposed, timeoutMs, problem);
-    exposed.whenComplete((value, error) -> timer.cancel(false));
+    exposed.whenComplete((_, _) -> timer.cancel(false));
     return exposed;
   }
 

@@ -30,7 +30,7 @@ final class FailoverChannel extends Channel {
 
   @Override
   public String authority() {
-    return connections.settings.seeds().get(0).toString();
+    return connections.settings.seeds().getFirst().toString();
   }
 
   @Override
@@ -120,7 +120,7 @@ final class FailoverChannel extends Channel {
           ready.completeExceptionally(error);
         }
       });
-      ready.whenCompleteAsync((connection, error) -> waiter.cancel(false), connections.loop);
+      ready.whenCompleteAsync((_, _) -> waiter.cancel(false), connections.loop);
     }
 
     private void replay(NodeConnection connection, Listener<R> listener, Metadata headers) {

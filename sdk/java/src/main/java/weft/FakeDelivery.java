@@ -17,7 +17,7 @@ import weft.v1.Output;
  * <pre>{@code
  * FakeDelivery order = FakeDelivery.of(WeftEvent.of("customer-7", "one espresso"));
  * bill(order.delivery());
- * assertEquals("invoices", order.outputs().get(0).topic());
+ * assertEquals("invoices", order.outputs().getFirst().topic());
  * }</pre>
  */
 public final class FakeDelivery {

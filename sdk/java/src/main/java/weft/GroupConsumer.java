@@ -176,10 +176,10 @@ public final class GroupConsumer implements AutoCloseable {
   void join(int timeoutMs) {
     SigtermHook.add(this);
     for (GroupStream stream : streams) {
-      stream.ended.whenComplete((value, error) -> fail(error));
+      stream.ended.whenComplete((_, error) -> fail(error));
       loop.execute(stream::start);
       Future<?> timeout = loop.after(timeoutMs, () -> stream.fail(stream.problem()));
-      stream.opened.whenComplete((value, error) -> timeout.cancel(false));
+      stream.opened.whenComplete((_, _) -> timeout.cancel(false));
     }
     try {
       EventLoop.await(all(stream -> stream.opened));
@@ -209,9 +209,9 @@ public final class GroupConsumer implements AutoCloseable {
       table.stop();
       CompletableFuture.runAsync(() -> awaitJobs(closer, timeout), loop.workers)
           .thenRunAsync(() -> streams.forEach(GroupStream::leave), loop)
-          .thenCompose(left -> timeout.bound(all(stream -> stream.ended)))
+          .thenCompose(_ -> timeout.bound(all(stream -> stream.ended)))
           .whenCompleteAsync(
-              (value, error) -> {
+              (_, _) -> {
                 streams.forEach(stream -> stream.fail(Errors.closed("consumer")));
                 client.consumers.remove(this);
                 SigtermHook.remove(this);
@@ -316,7 +316,7 @@ public final class GroupConsumer implements AutoCloseable {
 
   /** Logs and records a call under its first delivery. */
   private void handle(BatchHandler handler, HandlerCall call) {
-    ReceivedEvent first = call.deliveries.get(0);
+    ReceivedEvent first = call.deliveries.getFirst();
     NackFrame nack = NackFrame.getDefaultInstance();
     Throwable thrown = null;
     try {
@@ -340,8 +340,8 @@ public final class GroupConsumer implements AutoCloseable {
       handleAgain(handler, batch.subList(size / 2, size));
       return;
     }
-    Level level = batch.get(0).isStale() ? Level.DEBUG : Level.WARNING;
-    EventLoop.LOG.log(level, "the handler of " + batch.get(0) + " failed", error);
+    Level level = batch.getFirst().isStale() ? Level.DEBUG : Level.WARNING;
+    EventLoop.LOG.log(level, "the handler of " + batch.getFirst() + " failed", error);
     NackFrame nack = ReceivedEvent.nackFrame(Errors.describeFailure(error)).build();
     batch.forEach(delivery -> table.nack(delivery, nack));
   }

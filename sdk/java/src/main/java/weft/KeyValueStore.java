@@ -122,7 +122,7 @@ public final class KeyValueStore {
    */
   public EventStream<ObservedEvent> watch() {
     SubscribeOpen.Builder open = watchRequest().setStart(StartAt.START_AT_EARLIEST);
-    return ObserverStream.open(client, open, readTimeoutMs(), List.of(), event -> true);
+    return ObserverStream.open(client, open, readTimeoutMs(), List.of(), _ -> true);
   }
 
   /** Streams a key's value, if any, and then each change. See {@link ObservedEvent#isDeleted}. */

@@ -64,6 +64,6 @@ public final class ObserverBuilder {
    * @throws WeftException if the topic cannot be read, for example {@code UNKNOWN_TOPIC}
    */
   public EventStream<ObservedEvent> open() {
-    return ObserverStream.open(client, open.clone(), timeoutMs, List.of(), event -> true);
+    return ObserverStream.open(client, open.clone(), timeoutMs, List.of(), _ -> true);
   }
 }

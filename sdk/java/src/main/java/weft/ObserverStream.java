@@ -53,7 +53,7 @@ final class ObserverStream extends EventStream<ObservedEvent> {
     Reader reader = stream.reader;
     reader.loop.execute(reader::start);
     Future<?> timeout = reader.loop.after(timeoutMs, () -> reader.fail(reader.problem()));
-    reader.opened.whenComplete((value, error) -> timeout.cancel(false));
+    reader.opened.whenComplete((_, _) -> timeout.cancel(false));
     try {
       EventLoop.await(reader.opened);
     } catch (WeftException error) {

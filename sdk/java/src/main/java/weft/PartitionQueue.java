@@ -43,8 +43,8 @@ final class PartitionQueue {
               .setPartition(partition)
               .setFirstSequence(firstSequence);
       events.forEach(pending -> batch.addEvents(pending.event));
-      if (events.get(0).condition != null) {
-        batch.setCondition(events.get(0).condition);
+      if (events.getFirst().condition != null) {
+        batch.setCondition(events.getFirst().condition);
       }
       return batch.build();
     }

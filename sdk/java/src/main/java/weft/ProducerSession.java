@@ -102,7 +102,7 @@ final class ProducerSession
     Map<WeftProducer, List<PendingEvent>> byProducer = new LinkedHashMap<>();
     for (PendingEvent pending : events) {
       if (pending.producer != null) {
-        byProducer.computeIfAbsent(pending.producer, absent -> new ArrayList<>()).add(pending);
+        byProducer.computeIfAbsent(pending.producer, _ -> new ArrayList<>()).add(pending);
       }
     }
     byProducer.forEach(WeftProducer::complete);

@@ -149,7 +149,7 @@ public final class ServiceRegistration implements AutoCloseable {
   /** Calls reach an instance through the node that registered it, so a failover must move it. */
   private void moveToCurrentNode() {
     mustRegister = true;
-    operation.whenCompleteAsync((value, error) -> refresh(), loop);
+    operation.whenCompleteAsync((_, _) -> refresh(), loop);
   }
 
   private void refresh() {
@@ -163,7 +163,7 @@ public final class ServiceRegistration implements AutoCloseable {
         isRenewal
             ? call(ServicesGrpc.getRenewInstanceMethod(), renewal, client.requestTimeoutMs())
             : sendRegistration(client.requestTimeoutMs());
-    operation.whenComplete((value, error) -> {
+    operation.whenComplete((_, error) -> {
       if (error == null) {
         return;
       }
@@ -187,7 +187,7 @@ public final class ServiceRegistration implements AutoCloseable {
       connections.reconnectListeners.remove(onReconnect);
       // A registration in flight must not overtake the deregistration.
       CompletableFuture<Void> removed =
-          operation.handle((value, error) -> null).thenCompose(idle -> deregister());
+          operation.handle((_, _) -> null).thenCompose(_ -> deregister());
       closed = timeout.bound(removed).thenRunAsync(this::release, loop);
     }
     return closed;
@@ -200,13 +200,13 @@ public final class ServiceRegistration implements AutoCloseable {
     DeregisterInstanceRequest removal =
         DeregisterInstanceRequest.newBuilder().setInstance(instanceId).build();
     return call(ServicesGrpc.getDeregisterInstanceMethod(), removal, client.requestTimeoutMs())
-        .whenComplete((response, error) -> {
+        .whenComplete((_, error) -> {
           if (error != null && !isNotFound(error)) {
             EventLoop.LOG.log(
                 Level.WARNING, describe() + " was not deregistered: " + error.getMessage());
           }
         })
-        .thenCompose(response -> awaitSlotLoss());
+        .thenCompose(_ -> awaitSlotLoss());
   }
 
   private CompletableFuture<Void> awaitSlotLoss() {

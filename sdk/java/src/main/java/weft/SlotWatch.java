@@ -95,7 +95,7 @@ final class SlotWatch extends ReconnectingStream<WatchSlotsRequest, SlotsUpdate>
     isListenerRunning = true;
     CompletableFuture.runAsync(() -> listener.accept(change), loop.workers)
         .whenCompleteAsync(
-            (value, error) -> {
+            (_, error) -> {
               if (error != null) {
                 EventLoop.LOG.log(Level.WARNING, "the slot listener failed", error.getCause());
               }

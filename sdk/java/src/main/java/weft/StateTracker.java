@@ -52,7 +52,7 @@ final class StateTracker {
     isListenerRunning = true;
     CompletableFuture.runAsync(unreported.remove(), loop.workers)
         .whenCompleteAsync(
-            (value, error) -> {
+            (_, error) -> {
               if (error != null) {
                 EventLoop.LOG.log(Level.WARNING, "the state listener failed", error.getCause());
               }

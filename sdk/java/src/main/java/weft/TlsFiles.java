@@ -103,7 +103,7 @@ final class TlsFiles implements Supplier<ChannelCredentials> {
   }
 
   private static Certificate firstCertificate(Path file, String content) {
-    PemBlock first = blocks(file, content, "CERTIFICATE").get(0);
+    PemBlock first = blocks(file, content, "CERTIFICATE").getFirst();
     try {
       return CertificateFactory.getInstance("X.509")
           .generateCertificate(new ByteArrayInputStream(first.content()));
@@ -114,7 +114,7 @@ final class TlsFiles implements Supplier<ChannelCredentials> {
 
   /** A renewal writes two files, and the TLS library would accept a key of the other generation. */
   private void checkKey(PublicKey certified, String content) {
-    PemBlock key = blocks(keyFile, content, "PRIVATE KEY").get(0);
+    PemBlock key = blocks(keyFile, content, "PRIVATE KEY").getFirst();
     String algorithm = SIGNATURE_BY_KEY_TYPE.get(certified.getAlgorithm());
     // The TLS library supports further formats if Bouncy Castle is on the class path.
     if (algorithm != null

@@ -46,7 +46,7 @@ public final class TopicAdmin {
 
   /** Creates a topic with 8 partitions. Fails with {@code TOPIC_EXISTS} if it exists. */
   public Topic create(String name) {
-    return create(name, request -> {});
+    return create(name, _ -> {});
   }
 
   /** Creates a topic with options: {@code create("orders", topic -> topic.setPartitions(16))}. */
@@ -62,7 +62,7 @@ public final class TopicAdmin {
 
   /** Creates a topic unless it exists, and returns it. */
   public Topic ensure(String name) {
-    return ensure(name, request -> {});
+    return ensure(name, _ -> {});
   }
 
   /** Creates a topic with options unless it exists. An existing topic keeps its settings. */
@@ -142,7 +142,7 @@ public final class TopicAdmin {
 
   /** Creates a consumer group. Fails with {@code FAILED_PRECONDITION} if it exists. */
   public Group createGroup(String topic, String group) {
-    return createGroup(topic, group, request -> {});
+    return createGroup(topic, group, _ -> {});
   }
 
   /**

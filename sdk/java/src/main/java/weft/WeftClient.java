@@ -131,7 +131,7 @@ public final class WeftClient implements AutoCloseable {
     WeftProducer producer = sharedProducers.get(key);
     if (producer == null) {
       try {
-        producer = sharedProducers.computeIfAbsent(key, absent -> producer(topic).ack(ack).build());
+        producer = sharedProducers.computeIfAbsent(key, _ -> producer(topic).ack(ack).build());
       } catch (WeftException error) {
         return CompletableFuture.failedFuture(error);
       }
@@ -361,7 +361,7 @@ public final class WeftClient implements AutoCloseable {
     // Running handlers may still publish, so producers close after consumers.
     return closeSubscribers(closer, timeout)
         .thenComposeAsync(
-            first -> {
+            _ -> {
               synchronized (lifecycle) {
                 isClosed = true;
               }

@@ -167,7 +167,7 @@ public final class WeftProducer implements AutoCloseable {
     return timeout
         .bound(flushOnLoop())
         .thenRunAsync(this::abort, loop)
-        .thenCompose(aborted -> loop.within(flushOnLoop(), 1000));
+        .thenCompose(_ -> loop.within(flushOnLoop(), 1000));
   }
 
   private void abort() {

@@ -167,7 +167,7 @@ public class DevClusterTest {
       Thread.yield();
     }
     failure(joined);
-    producer.publish(event).exceptionally(error -> null);
+    producer.publish(event).exceptionally(_ -> null);
     producer.flush().join();
 
     producer.publishWithin(event, Duration.ofMinutes(1));

@@ -28,7 +28,7 @@ public class KeyLockTest {
     Supplier<CompletableFuture<Long>> firstReceipt = () -> CompletableFuture.completedFuture(0L);
 
     boolean hasValue() {
-      return !log.isEmpty() && !log.get(log.size() - 1).type().equals(WeftEvent.TOMBSTONE_TYPE);
+      return !log.isEmpty() && !log.getLast().type().equals(WeftEvent.TOMBSTONE_TYPE);
     }
 
     @Override

@@ -106,7 +106,7 @@ public class OutputAcksTest {
 
   @Test
   public void theAcksOfTwoDeliveriesOfOneEventAreInSeparateFrames() {
-    OutputAcks acks = new OutputAcks((deliveries, error) -> {}, (delivery, error) -> {});
+    OutputAcks acks = new OutputAcks((_, _) -> {}, (_, _) -> {});
     for (long offset : new long[] {0, 1, 0, 2}) {
       Delivery delivery = Delivery.newBuilder().setOffset(offset).build();
       acks.add(new ReceivedEvent(null, delivery, null, 0), ByteString.EMPTY, List.of());

@@ -81,7 +81,7 @@ public class ProducerTest {
     CompletableFuture<PublishReceipt> first = client.publish("orders", EVENT);
     CompletableFuture<Long> second =
         client.publish("orders", EVENT).thenApply(receipt -> receipt.offset().orElseThrow());
-    CompletableFuture<Long> nested = first.thenApply(receipt -> second.join());
+    CompletableFuture<Long> nested = first.thenApply(_ -> second.join());
     accept(node);
     answer(nextBatch(), receipt(40));
     assertEquals(41, nested.join().longValue());
@@ -241,7 +241,7 @@ public class ProducerTest {
         client
             .publish("orders", EVENT)
             .thenRun(() -> client.flush().join())
-            .thenApply(flushed -> Thread.currentThread().getName());
+            .thenApply(_ -> Thread.currentThread().getName());
     accept(node);
     answer(nextBatch(), receipt(0));
     assertFalse(thread.join().matches("weft-event-loop|grpc-.*"), thread.join());

@@ -65,7 +65,7 @@ public class RecoveryTest {
       AtomicInteger lookups = new AtomicInteger();
       ClientBuilder builder = node.client().servers("weft.test:" + frozen.getLocalPort());
       builder.resolver =
-          host ->
+          _ ->
               lookups.getAndIncrement() == 0
                   ? new InetAddress[] {frozenIp}
                   : new InetAddress[] {frozenIp, healthyIp};
@@ -132,8 +132,7 @@ public class RecoveryTest {
             })
             .connect();
     CompletableFuture<GroupConsumer> opening =
-        CompletableFuture.supplyAsync(
-            () -> client.consumer("orders", "billing").start(event -> {}));
+        CompletableFuture.supplyAsync(() -> client.consumer("orders", "billing").start(_ -> {}));
     var stream = take(node.subscribers);
     SubscribeResponse.Builder opened = SubscribeResponse.newBuilder();
     opened.getOpenedBuilder().setAckDeadlineMs(3_600_000);
@@ -191,7 +190,7 @@ public class RecoveryTest {
 
     ClientBuilder builder = node.client();
     builder.resolver =
-        host -> {
+        _ -> {
           throw new NoClassDefFoundError("missing/Library");
         };
     WeftException error = assertThrows(WeftException.class, builder::connect);

@@ -292,7 +292,7 @@ public class SubscriberTest {
       }
       client
           .consumer("orders", "billing")
-          .start(delivery -> {
+          .start(_ -> {
             System.out.println();
             System.in.read();
           });
@@ -439,7 +439,7 @@ public class SubscriberTest {
   @Test
   public void aTypedHandlerDeadLettersWhatItCannotDecode() {
     EventSerializer<Integer> numbers = EventSerializer.json(Integer.class);
-    open(() -> consumer().startTyped(numbers, (delivery, number) -> steps.add("called")));
+    open(() -> consumer().startTyped(numbers, (_, _) -> steps.add("called")));
     deliver(1, "a");
     assertTrue(stream.next().getNack().getPark());
     assertTrue(steps.isEmpty());
@@ -448,7 +448,7 @@ public class SubscriberTest {
   @Test
   public void aTypedHandlerDeadLettersADeletionEvenIfEmptyDataDecodes() {
     EventSerializer<Delivery> messages = EventSerializer.protobuf(Delivery.parser());
-    open(() -> consumer().startTyped(messages, (delivery, message) -> steps.add("called")));
+    open(() -> consumer().startTyped(messages, (_, _) -> steps.add("called")));
     WeftEvent deletion = WeftEvent.builder().key("a").type(WeftEvent.TOMBSTONE_TYPE).build();
     SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
     response
@@ -462,7 +462,7 @@ public class SubscriberTest {
 
   @Test
   public void aHandlerCanCloseItsClient() {
-    GroupConsumer consumer = open(() -> consumer().start(delivery -> client.close()));
+    GroupConsumer consumer = open(() -> consumer().start(_ -> client.close()));
     deliver(1, "a");
     assertEquals(range(1, 0, 0), confirmAck().getRangesList());
     assertTrue(
@@ -475,7 +475,7 @@ public class SubscriberTest {
 
   @Test
   public void aDeletedGroupEndsTheConsumer() {
-    GroupConsumer consumer = open(() -> consumer().start(delivery -> {}));
+    GroupConsumer consumer = open(() -> consumer().start(_ -> {}));
     stream.fail("UNKNOWN_GROUP", "NEVER");
     assertEquals(Code.UNKNOWN_GROUP, assertThrows(WeftException.class, consumer::await).code());
   }

@@ -115,7 +115,7 @@ public class TelemetryTest {
     for (MetricData metric : reader.collectAllMetrics()) {
       for (PointData point : metric.getData().getPoints()) {
         StringBuilder key = new StringBuilder(metric.getName());
-        point.getAttributes().forEach((name, value) -> key.append(' ').append(value));
+        point.getAttributes().forEach((_, value) -> key.append(' ').append(value));
         if (metric.getInstrumentationScopeInfo().getName().equals("weft")) {
           totals.put(
               key.toString(),

@@ -43,7 +43,7 @@ public class OrderService {
   @Bean
   WeftClient client() {
     return WeftClient.builder()
-        .onStateChange((state, cause) -> LOG.info("Weft is {}", state))
+        .onStateChange((state, _) -> LOG.info("Weft is {}", state))
         .connect();
   }
 
@@ -85,7 +85,7 @@ public class OrderService {
       WeftEvent event = WeftEvent.builder().key(order.customer()).value(ORDERS, order).build();
       return client
           .publishWithin("orders", event, PUBLISH_TIMEOUT)
-          .handle((receipt, error) ->
+          .handle((_, error) ->
               error == null
                   ? ResponseEntity.accepted().build()
                   : new ResponseEntity<>(error.getMessage(), HttpStatus.SERVICE_UNAVAILABLE));
