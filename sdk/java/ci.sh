@@ -16,6 +16,9 @@ unsupported_protobuf=4.26.1
 jnats_version=2.27.0
 # Short-lived JVMs use less CPU time without the optimizing compiler and parallel collection.
 quick=(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData)
+# gRPC's transport loads native libraries, about which the JVM otherwise warns.
+native_access=--enable-native-access=ALL-UNNAMED
+jvm=(java "${quick[@]}" "$native_access")
 scratch=
 
 clean_up() {
@@ -93,7 +96,7 @@ lint() {
 
 # Prints the public API of the SDK in the build directory $1.
 list_api() {
-  java "${quick[@]}" -cp "$1/weft-sdk.jar:$(<"$1/dependencies")" "$sdk/api/ListApi.java" "$1/weft-sdk.jar"
+  "${jvm[@]}" -cp "$1/weft-sdk.jar:$(<"$1/dependencies")" "$sdk/api/ListApi.java" "$1/weft-sdk.jar"
 }
 
 # Usage: code_block LANGUAGE FILE
@@ -112,7 +115,7 @@ create_project() {
 
 # Usage: run_with_cluster RUNNER JAVA_ARGUMENT...
 run_with_cluster() {
-  java "${quick[@]}" -cp "$build/classes:$(class_path)" "$1" java "${quick[@]}" "${@:2}"
+  "${jvm[@]}" -cp "$build/classes:$(class_path)" "$1" "${jvm[@]}" "${@:2}"
 }
 
 # Runs the README's example with the class path $1.
@@ -136,7 +139,7 @@ check_install() {
 
 # Runs the unit tests with the dependencies in the file $1.
 run_tests() {
-  java "${quick[@]}" -ea -cp "$build/classes:$sdk/src/test/resources:$build/weft-sdk.jar:$(<"$1")" \
+  "${jvm[@]}" -ea -cp "$build/classes:$sdk/src/test/resources:$build/weft-sdk.jar:$(<"$1")" \
     org.junit.platform.console.ConsoleLauncher execute --scan-class-path "$build/classes" --fail-if-no-tests \
     --disable-banner --disable-ansi-colors --details=summary
 }
@@ -181,7 +184,7 @@ bench() {
     (cd "$scratch" && maven "$dependency_plugin:copy" -Dartifact="io.nats:jnats:$jnats_version" -DoutputDirectory="$build")
   fi
   compile "$scratch/bench" "$jnats:$(class_path)" "$sdk/bench"
-  java -XX:+UseSerialGC -Xms512m -cp "$scratch/bench:$jnats:$(class_path)" weft.bench.Benchmark "$@"
+  java -XX:+UseSerialGC -Xms512m "$native_access" -cp "$scratch/bench:$jnats:$(class_path)" weft.bench.Benchmark "$@"
 }
 
 case ${1:-} in
@@ -194,7 +197,7 @@ case ${1:-} in
     WEFT_SDK_BUILD=$scratch "$2/sdk/java/ci.sh" prepare
     list_api "$scratch"
     ;;
-  driver) exec java "${quick[@]}" -cp "$build/classes:$(class_path)" weft.conformance.Driver ;;
+  driver) exec "${jvm[@]}" -cp "$build/classes:$(class_path)" weft.conformance.Driver ;;
   bench) prepare; bench "${@:2}" ;;
   *)
     echo "usage: ci.sh prepare|lint|test|proof|api CHECKOUT|driver|bench weft|nats ADDRESS EVENTS" >&2
