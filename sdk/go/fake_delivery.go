@@ -18,7 +18,7 @@ type Settlement struct {
 // Topic or Attempt if the handler reads them.
 func NewFakeDelivery(event Event) (*Delivery, *Settlement) {
 	settlement := &Settlement{}
-	return &Delivery{Record: Record{Event: event, Topic: "test"}, Attempt: 1, fake: settlement}, settlement
+	return &Delivery{Event: event, Topic: "test", Attempt: 1, fake: settlement}, settlement
 }
 
 // record keeps the first settlement. A delivery that a test has built by itself has nowhere to keep it.

@@ -69,7 +69,7 @@ func TestSlowJobShrinksTheWindowAndReleasesWhatWaitsBehindIt(t *testing.T) {
 func TestPausedGroupStartsNoWaitingDelivery(t *testing.T) {
 	s := newWorker(t)
 	s.deliver("a", 1, 7, 1)
-	group := &weftv1.Group{AckDeadlineMs: 30_000, Settings: &weftv1.GroupSettings{Paused: proto.Bool(true)}}
+	group := &weftv1.Group{AckDeadlineMs: 30_000, Settings: &weftv1.GroupSettings{Paused: new(true)}}
 	s.handleResponse(&weftv1.SubscribeResponse{Frame: &weftv1.SubscribeResponse_Settings{Settings: &weftv1.SubscribeSettings{Group: group}}}, s.now)
 	s.deliver("b", 2, 7, 1)
 	wantLen(t, s.consumer.waiting, 0)

@@ -6,8 +6,6 @@ import (
 	"maps"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"weft.local/weft/weftv1"
 )
 
@@ -45,7 +43,7 @@ func FromOffsets(offsets map[int]uint64) ObserverOption {
 	return func(c *observerConfig) {
 		c.open.Start = weftv1.StartAt_START_AT_OFFSET
 		c.open.Offsets = map[uint32]uint64{}
-		c.open.AllPartitions = proto.Bool(false)
+		c.open.AllPartitions = new(false)
 		for partition, offset := range offsets {
 			c.open.Offsets[toUint32(partition)] = offset
 		}
@@ -125,7 +123,7 @@ func (o *observer) readStream(ctx context.Context) *Error {
 			Offsets:   maps.Clone(o.offsets),
 			Watch:     open.Watch,
 			// Partitions that were added during the outage are read from their first event.
-			AllPartitions: proto.Bool(open.Start != weftv1.StartAt_START_AT_OFFSET && !open.UntilEnd),
+			AllPartitions: new(open.Start != weftv1.StartAt_START_AT_OFFSET && !open.UntilEnd),
 		}
 	}
 	stream, failure := o.client.subscribe(ctx, open)

@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"weft.local/weft/weftv1"
 )
 
@@ -29,12 +27,12 @@ func WithDedupWindow(window time.Duration) TopicOption {
 
 // WithCompaction keeps only the latest event of each key, which [KeyValue] requires.
 func WithCompaction() TopicOption {
-	return func(r *weftv1.CreateTopicRequest) { retentionOf(r).Compacted = proto.Bool(true) }
+	return func(r *weftv1.CreateTopicRequest) { retentionOf(r).Compacted = new(true) }
 }
 
 // WithRetentionAge deletes events after at least 1 second. By default, events are kept forever.
 func WithRetentionAge(age time.Duration) TopicOption {
-	return func(r *weftv1.CreateTopicRequest) { retentionOf(r).AgeMs = proto.Uint64(uint64(age.Milliseconds())) }
+	return func(r *weftv1.CreateTopicRequest) { retentionOf(r).AgeMs = new(uint64(age.Milliseconds())) }
 }
 
 // WithMurmur2Partitioner maps keys to partitions as Kafka's Java client does.
@@ -67,7 +65,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (*weftv1.TopicD
 // SetPartitions adds partitions until a topic has count. Most keys move, so their new events can overtake older ones.
 // It fails with [ErrFailedPrecondition] if the topic is compacted, deduplicates or stores files.
 func (c *Client) SetPartitions(ctx context.Context, name string, count int) (*weftv1.Topic, error) {
-	request := &weftv1.ConfigureTopicRequest{Name: name, Namespace: c.config.namespace, Partitions: proto.Uint32(toUint32(count))}
+	request := &weftv1.ConfigureTopicRequest{Name: name, Namespace: c.config.namespace, Partitions: new(toUint32(count))}
 	return weftv1.NewTopicsClient(c.idempotent()).ConfigureTopic(ctx, request)
 }
 
@@ -100,7 +98,7 @@ func BeforeOffset(offset uint64) TruncateBound {
 func (b TruncateBound) InPartition(partition int) TruncateBound {
 	return func(r *weftv1.TruncateTopicRequest) {
 		b(r)
-		r.Partition = proto.Uint32(toUint32(partition))
+		r.Partition = new(toUint32(partition))
 	}
 }
 
@@ -137,26 +135,26 @@ type GroupOption func(*weftv1.CreateGroupRequest)
 // WithAckDeadline sets how soon the events of an unresponsive consumer are redelivered: 10 ms to 1 hour. Defaults to
 // 30 seconds.
 func WithAckDeadline(deadline time.Duration) GroupOption {
-	return func(r *weftv1.CreateGroupRequest) { r.Settings.AckDeadlineMs = proto.Uint32(toMillis(deadline)) }
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.AckDeadlineMs = new(toMillis(deadline)) }
 }
 
 // WithMaxDeliveries dead-letters an event after 1 to 10,000 failed deliveries. By default there is no limit.
 func WithMaxDeliveries(count int) GroupOption {
-	return func(r *weftv1.CreateGroupRequest) { r.Settings.MaxDeliveries = proto.Uint32(toUint32(count)) }
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.MaxDeliveries = new(toUint32(count)) }
 }
 
 // WithMaxConcurrent limits the unacked events of the whole group: 1 to 1,000,000, or 0 for no limit, the default.
 func WithMaxConcurrent(events int) GroupOption {
-	return func(r *weftv1.CreateGroupRequest) { r.Settings.MaxConcurrent = proto.Uint32(toUint32(events)) }
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.MaxConcurrent = new(toUint32(events)) }
 }
 
 // WithRateLimit limits the whole group to 1 to 1,000,000 deliveries per period of 1 second to 1 day. With 0 deliveries,
 // the default, there is no limit, and the period is ignored.
 func WithRateLimit(deliveries int, period time.Duration) GroupOption {
 	return func(r *weftv1.CreateGroupRequest) {
-		r.Settings.RateLimit = proto.Uint32(toUint32(deliveries))
+		r.Settings.RateLimit = new(toUint32(deliveries))
 		if deliveries != 0 {
-			r.Settings.RatePeriodMs = proto.Uint32(toMillis(period))
+			r.Settings.RatePeriodMs = new(toMillis(period))
 		}
 	}
 }
