@@ -15,14 +15,14 @@ concurrency:
 
 env:
   # The execution profile of releases is for this compiler.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   test:
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Some checks mount file systems and create namespaces.
       options: --privileged --init
     timeout-minutes: 60
@@ -51,7 +51,7 @@ jobs:
 
   default-features:
     runs-on: ubuntu-24.04
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4

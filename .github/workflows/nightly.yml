@@ -13,7 +13,7 @@ jobs:
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Some checks mount file systems, create namespaces and run containers. Podman's storage cannot be on an overlay.
       options: --privileged --init --volume /var/lib/containers
     timeout-minutes: 360

@@ -3,15 +3,20 @@ description: Installs the compilers and package managers that each SDK's ci.sh e
 runs:
   using: composite
   steps:
-    - name: Install Python, Java and Maven
-      shell: bash
-      run: |
-        apt-get update
-        apt-get install --yes --no-install-recommends python3-pip python3-venv openjdk-17-jdk-headless maven
+    - uses: actions/setup-python@v5
+      with:
+        python-version: "3.15"
+    - uses: actions/setup-java@v4
+      with:
+        distribution: temurin
+        java-version: 25
+    - uses: stCarolas/setup-maven@v5
+      with:
+        maven-version: 3.10.3
     - uses: actions/setup-node@v4
       with:
-        node-version: 20
+        node-version: 26
     - uses: actions/setup-go@v5
       with:
-        go-version: "1.26"
+        go-version: "1.27"
         cache: false

@@ -108,6 +108,7 @@ fn check_endpoints(store: &AmazonS3Builder) -> Result<(), Error> {
 
 fn with_tls(builder: AmazonS3Builder) -> AmazonS3Builder {
     // The HTTP client uses the process's default provider. An error means that one is already installed.
+    #[expect(deprecated, reason = "Weft uses ring, although it has no post-quantum key exchange")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     // The client fails to start on a system without CA certificates, even for plain HTTP, unless it is configured to
     // use none.

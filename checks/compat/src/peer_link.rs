@@ -41,8 +41,7 @@ impl PeerLink {
         roots.add(CertificateDer::from_pem_file(node.sandbox.path("ca/ca.pem"))?)?;
         let certificate = CertificateDer::from_pem_file(node.sandbox.path(&format!("ca/{name}.pem")))?;
         let key = PrivateKeyDer::from_pem_file(node.sandbox.path(&format!("ca/{name}.key")))?;
-        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])?
+        let mut tls = rustls::ClientConfig::builder_with_protocol_versions(&[&rustls::version::TLS13])
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate], key)?;
         tls.alpn_protocols = vec![ALPN.to_vec()];

@@ -34,7 +34,7 @@ async fn list(client: &Client, topic: &str, output: &mut Output) -> Result<(), F
             Err(error) => {
                 let Some(lost) = error.lost_events() else { return Err(error.into()) };
                 output.flush()?;
-                report_error(&error.to_string());
+                report_error(error.to_string());
                 losses += 1;
                 page_token.clone_from(&lost.next_page_token);
                 continue;

@@ -18,55 +18,68 @@ macro_rules! id {
 
 id!(
     /// A node: the random store ID of its data directory. Never 0. A new directory is a new node.
-    NodeId(u64), "{:016x}"
+    NodeId(u64),
+    "{:016x}"
 );
 id!(
     /// One replica of one Raft group. Allocated by the registry, never reused.
-    ReplicaId(u64), "r{}"
+    ReplicaId(u64),
+    "r{}"
 );
 id!(
     /// A Raft group: 0 is the registry, shard s is s + 1.
-    RaftGroup(u64), "g{}"
+    RaftGroup(u64),
+    "g{}"
 );
 id!(
     /// A shard: 0..shards_total of the cluster.
-    ShardId(u32), "s{}"
+    ShardId(u32),
+    "s{}"
 );
 id!(
     /// A topic. Allocated by the registry from 1, never reused.
-    TopicId(u32), "t{}"
+    TopicId(u32),
+    "t{}"
 );
 id!(
     /// A durable consumer group of one topic. Allocated by the registry from 1, never reused.
-    GroupId(u32), "c{}"
+    GroupId(u32),
+    "c{}"
 );
 id!(
     /// A schedule. Allocated by the registry from 1, never reused.
-    ScheduleId(u32), "h{}"
+    ScheduleId(u32),
+    "h{}"
 );
 id!(
     /// An idempotent producer. Allocated by the registry; 0 in a batch means "none".
-    ProducerId(u64), "p{}"
+    ProducerId(u64),
+    "p{}"
 );
 id!(
     /// A running copy of a service. Allocated by the registry, never reused.
-    InstanceId(u64), "i{}"
+    InstanceId(u64),
+    "i{}"
 );
 id!(
     /// The position of an event in its partition. Offsets are consecutive within a history; see [`crate::history`].
-    Offset(u64), "{}"
+    Offset(u64),
+    "{}"
 );
 id!(
     /// The Raft term under which an owner acts.
-    Epoch(u64), "e{}"
+    Epoch(u64),
+    "e{}"
 );
 id!(
     /// Increases with each start of a node.
-    Generation(u64), "{}"
+    Generation(u64),
+    "{}"
 );
 id!(
     /// Milliseconds since 1970: log time, or a wall clock's reading.
-    Millis(i64), "{}"
+    Millis(i64),
+    "{}"
 );
 
 /// One start of a node's process on its data directory.

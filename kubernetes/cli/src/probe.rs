@@ -10,7 +10,6 @@ use http::{StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use serde::Deserialize;
@@ -169,7 +168,7 @@ impl HttpGet {
         let mut io: Box<dyn Io> = Box::new(TcpStream::connect(address).await?);
         if self.scheme.as_deref() == Some("HTTPS") {
             let config =
-                ClientConfig::builder_with_provider(default_provider().into()).with_safe_default_protocol_versions()?;
+                ClientConfig::builder_with_provider(weft_tls::provider()).with_safe_default_protocol_versions()?;
             let config =
                 config.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)).with_no_client_auth();
             io = Box::new(TlsConnector::from(Arc::new(config)).connect(pod.into(), io).await?);
@@ -219,7 +218,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        weft_tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

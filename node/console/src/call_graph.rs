@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::graph::{HEIGHT, Node, WIDTH, draw_node};
 use crate::show::{self, State};
@@ -51,7 +51,7 @@ impl CallGraph {
     }
 
     /// Renders the graph, with a note on what was omitted. `label` is its name for screen readers.
-    pub(crate) fn draw(&self, label: &str) -> Markup {
+    pub(crate) fn draw(&self, label: &str) -> Html {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_cached_key(|(name, node)| {
             let edge = self.edges.iter().take(EDGES_MAX).position(|edge| edge.from == **name || edge.to == **name);

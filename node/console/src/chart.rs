@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::history::{Point, SAMPLE_INTERVAL, SAMPLES_MAX};
 use crate::show;
@@ -49,7 +49,7 @@ pub(crate) const LAG: Measurement =
     Measurement { lines: &[line("now", "main", |point| point.lag)], format: |lag| show::count(lag as u64) };
 
 /// Draws a row of charts. Each has a title, a measurement and its points, oldest first.
-pub(crate) fn row(charts: &[(&str, Measurement, &[Point])]) -> Markup {
+pub(crate) fn row(charts: &[(&str, Measurement, &[Point])]) -> Html {
     html! {
         @if charts.iter().all(|(.., points)| points.is_empty()) {
             p.faint {
@@ -62,7 +62,7 @@ pub(crate) fn row(charts: &[(&str, Measurement, &[Point])]) -> Markup {
     }
 }
 
-fn draw(title: &str, measurement: &Measurement, points: &[Point]) -> Markup {
+fn draw(title: &str, measurement: &Measurement, points: &[Point]) -> Html {
     let Measurement { lines, format } = measurement;
     let span = SPANS.into_iter().find(|span| *span >= points.len()).unwrap_or(points.len());
     let minutes = span as u64 * SAMPLE_INTERVAL.as_secs() / 60;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Limited};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::PageError;
 
@@ -60,13 +60,13 @@ impl RejectedForm {
         self.fields.all(name).any(|selected| selected == value)
     }
 
-    pub(crate) fn error(&self) -> Markup {
+    pub(crate) fn error(&self) -> Html {
         html! { @if !self.message.is_empty() { (error_note(&self.message)) } }
     }
 }
 
 /// Renders the error of a form. It takes the focus, so that the browser scrolls to it.
-pub(crate) fn error_note(message: &str) -> Markup {
+pub(crate) fn error_note(message: &str) -> Html {
     html! { p.note.error role="alert" tabindex="-1" autofocus { (crate::show::sentence(message)) } }
 }
 

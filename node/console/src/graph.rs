@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::health::Health;
 use crate::show::{self, State};
@@ -65,7 +65,7 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
     }
 
     /// Renders the graph, with a note on how many nodes were omitted. `label` is its name for screen readers.
-    pub(crate) fn draw(&self, label: &str) -> Markup {
+    pub(crate) fn draw(&self, label: &str) -> Html {
         let rows = self.columns.iter().map(|column| column.len().min(EACH_MAX)).max().unwrap_or(0);
         let width = (COLUMNS - 1) * STEP.0 + WIDTH + 2;
         let height = TOP + rows * STEP.1;
@@ -107,7 +107,7 @@ fn at(column: usize, row: usize) -> (usize, usize) {
 }
 
 /// Draws a box, whose tooltip is `name`.
-pub(crate) fn draw_node(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
+pub(crate) fn draw_node(name: &str, node: &Node, (x, y): (usize, usize)) -> Html {
     let content = html! {
         title { (name) }
         rect class=[node.health.map(|health| health.state.class())] x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}

@@ -1,6 +1,6 @@
 //! Derives the state of a service, an instance or a consumer group from its measurements.
 
-use maud::Markup;
+use maud::Html;
 use weft_cluster_routing::call_stats::{failing_routes, format_encryption};
 use weft_proto::v1::{Encryption, FailingEvent, Instance, InstanceTraffic, NamedTraffic, Service, ServiceTraffic};
 
@@ -26,7 +26,7 @@ impl Health {
         Health { state, label }
     }
 
-    pub(crate) fn render(self) -> Markup {
+    pub(crate) fn render(self) -> Html {
         show::state(self.state, self.label)
     }
 

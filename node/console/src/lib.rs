@@ -50,7 +50,7 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
-use maud::Markup;
+use maud::Html;
 use parking_lot::MutexGuard;
 use prometheus_client::registry::Registry;
 use tokio::sync::oneshot;
@@ -293,7 +293,7 @@ impl PageError {
     }
 }
 
-fn html(status: StatusCode, markup: Markup) -> Response<Body> {
+fn html(status: StatusCode, markup: Html) -> Response<Body> {
     let mut response = Response::new(Full::new(Bytes::from(markup.into_string())).boxed_unsync());
     *response.status_mut() = status;
     let kind = header::HeaderValue::from_static("text/html; charset=utf-8");

@@ -1,13 +1,13 @@
 //! Plots rendered as SVG on the server, so that they need no script.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The distance between two bars of a histogram.
 const BAR: usize = 48;
 const HEIGHT: f64 = 120.0;
 
 /// Draws a bar whose length is proportional to `value / greatest`.
-pub(crate) fn share(value: f64, greatest: f64) -> Markup {
+pub(crate) fn share(value: f64, greatest: f64) -> Html {
     let width = if greatest > 0.0 { (value / greatest * 100.0).clamp(0.0, 100.0) } else { 0.0 };
     html! {
         svg.share viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true" {
@@ -18,7 +18,7 @@ pub(crate) fn share(value: f64, greatest: f64) -> Markup {
 }
 
 /// Draws a histogram from the upper bound and the count of each bucket.
-pub(crate) fn histogram(title: &str, classes: &[(String, f64)]) -> Markup {
+pub(crate) fn histogram(title: &str, classes: &[(String, f64)]) -> Html {
     let greatest = classes.iter().map(|(_, count)| *count).fold(0.0, f64::max).max(1.0);
     let width = classes.len() * BAR;
     html! {
@@ -43,7 +43,7 @@ pub(crate) struct Pair {
 }
 
 /// Draws each measured value as a bar above its prediction. `shown` formats a value with its unit.
-pub(crate) fn pairs(title: &str, pairs: &[Pair], shown: fn(f64) -> String) -> Markup {
+pub(crate) fn pairs(title: &str, pairs: &[Pair], shown: fn(f64) -> String) -> Html {
     let all = pairs.iter().flat_map(|pair| [pair.measured, pair.predicted.unwrap_or_default()]);
     let greatest = all.fold(f64::MIN_POSITIVE, f64::max);
     let bar = |value: f64| format!("{:.1}", value / greatest * 200.0);
@@ -65,7 +65,7 @@ pub(crate) fn pairs(title: &str, pairs: &[Pair], shown: fn(f64) -> String) -> Ma
 
 /// Draws labelled bars, and a line at `limit`. Bars far higher than both the smallest bar and the limit are clipped at
 /// the top.
-pub(crate) fn bars(title: &str, bars: &[(String, f64)], limit: Option<f64>, shown: fn(f64) -> String) -> Markup {
+pub(crate) fn bars(title: &str, bars: &[(String, f64)], limit: Option<f64>, shown: fn(f64) -> String) -> Html {
     let smallest = bars.iter().map(|(_, value)| *value).fold(f64::INFINITY, f64::min);
     let greatest = bars.iter().map(|(_, value)| *value).fold(0.0, f64::max);
     let top = greatest.min(smallest * 5.0).max(limit.filter(|limit| *limit <= smallest * 20.0).unwrap_or(0.0) * 1.1);

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 
 /// The placeholder for an unknown value.
@@ -32,7 +32,7 @@ impl State {
 }
 
 /// Renders a state's label, styled by its severity.
-pub(crate) fn state(state: State, word: &str) -> Markup {
+pub(crate) fn state(state: State, word: &str) -> Html {
     html! { span class={ "state " (state.class()) } { (word) } }
 }
 
@@ -104,19 +104,19 @@ pub(crate) fn seconds(seconds: f64) -> String {
 }
 
 /// A time in UTC.
-pub(crate) fn time(ms: i64) -> Markup {
+pub(crate) fn time(ms: i64) -> Html {
     let exact = stamp(ms);
     html! { time datetime=(exact) { (exact.replace('T', " ").trim_end_matches('Z')) } }
 }
 
 /// A time in UTC, without its date.
-pub(crate) fn time_of_day(ms: i64) -> Markup {
+pub(crate) fn time_of_day(ms: i64) -> Html {
     let exact = stamp(ms);
     html! { time datetime=(exact) { (exact.rsplit('T').next().unwrap_or_default().trim_end_matches('Z')) } }
 }
 
 /// Renders a time relative to `now_ms`, with the exact time as a tooltip.
-pub(crate) fn ago(ms: i64, now_ms: i64) -> Markup {
+pub(crate) fn ago(ms: i64, now_ms: i64) -> Html {
     let span = (now_ms - ms) / 1_000;
     let seconds = span.unsigned_abs();
     let ahead = span < 0;

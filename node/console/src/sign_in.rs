@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use http::header::{COOKIE, HeaderMap, HeaderValue, LOCATION, ORIGIN, SET_COOKIE};
 use http::{Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{Error, ErrorCode};
 
 use crate::form::Form;
@@ -77,7 +77,7 @@ fn form_page(next: &str, why: &str) -> Page {
 }
 
 /// Renders the account area of the page frame: a sign-in link, or the viewer's name and a sign-out button.
-pub(crate) fn account_controls(visitor: &Viewer) -> Markup {
+pub(crate) fn account_controls(visitor: &Viewer) -> Html {
     html! {
         @match visitor {
             Viewer::Unrestricted => {},

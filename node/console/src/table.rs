@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::query::Query;
 use crate::show;
@@ -24,7 +24,7 @@ struct Column<'a, T> {
     title: &'static str,
     is_number: bool,
     key: Option<Box<dyn Fn(&T) -> Key + 'a>>,
-    cell: Box<dyn Fn(&T) -> Markup + 'a>,
+    cell: Box<dyn Fn(&T) -> Html + 'a>,
 }
 
 /// The columns of a table of `T`.
@@ -51,7 +51,7 @@ impl<'a, T> Table<'a, T> {
         self,
         title: &'static str,
         key: impl Fn(&T) -> String + 'a,
-        cell: impl Fn(&T) -> Markup + 'a,
+        cell: impl Fn(&T) -> Html + 'a,
     ) -> Table<'a, T> {
         self.column(title, false, Some(Box::new(move |row| Key::Text(key(row).to_lowercase()))), Box::new(cell))
     }
@@ -74,7 +74,7 @@ impl<'a, T> Table<'a, T> {
     }
 
     /// A column that cannot be sorted.
-    pub(crate) fn plain(self, title: &'static str, cell: impl Fn(&T) -> Markup + 'a) -> Table<'a, T> {
+    pub(crate) fn plain(self, title: &'static str, cell: impl Fn(&T) -> Html + 'a) -> Table<'a, T> {
         self.column(title, false, None, Box::new(cell))
     }
 
@@ -83,7 +83,7 @@ impl<'a, T> Table<'a, T> {
         title: &'static str,
         is_number: bool,
         key: Option<Box<dyn Fn(&T) -> Key + 'a>>,
-        cell: Box<dyn Fn(&T) -> Markup + 'a>,
+        cell: Box<dyn Fn(&T) -> Html + 'a>,
     ) -> Table<'a, T> {
         self.columns.push(Column { title, is_number, key, cell });
         self
@@ -110,18 +110,18 @@ impl<'a, T> Table<'a, T> {
     }
 
     /// Sorts the rows and renders the requested page.
-    pub(crate) fn render(&self, query: &Query, rows: Vec<T>) -> Markup {
+    pub(crate) fn render(&self, query: &Query, rows: Vec<T>) -> Html {
         self.render_selected(query, self.select(query, rows))
     }
 
     /// Renders all rows on one page, for a list that is short or already paginated.
-    pub(crate) fn render_all(&self, query: &Query, rows: Vec<T>) -> Markup {
+    pub(crate) fn render_all(&self, query: &Query, rows: Vec<T>) -> Html {
         let total = rows.len().min(ROWS_MAX);
         self.render_selected(query, Selection { rows, page: 1, total })
     }
 
     /// Renders a page of rows that was already selected, possibly by a table with other columns.
-    pub(crate) fn render_selected(&self, query: &Query, mut selection: Selection<T>) -> Markup {
+    pub(crate) fn render_selected(&self, query: &Query, mut selection: Selection<T>) -> Html {
         self.sort(query, &mut selection.rows);
         html! {
             div.scroll role="region" aria-label=(self.caption) tabindex="0" {
@@ -143,7 +143,7 @@ impl<'a, T> Table<'a, T> {
         }
     }
 
-    fn head(&self, query: &Query, column: &Column<'_, T>) -> Markup {
+    fn head(&self, query: &Query, column: &Column<'_, T>) -> Html {
         let (name, is_descending) = requested_sort(query);
         let is_sorted = column.key.is_some() && name == column.title;
         let order = if is_descending { "descending" } else { "ascending" };
@@ -161,8 +161,13 @@ impl<'a, T> Table<'a, T> {
 }
 
 /// Returns the number of characters outside tags. Text and attributes have their angle brackets escaped.
-fn text_length(markup: &Markup) -> usize {
-    markup.0.split('<').map(|part| part.rsplit('>').next().unwrap_or_default().chars().count()).sum()
+fn text_length(markup: &Html) -> usize {
+    markup
+        .clone()
+        .into_string()
+        .split('<')
+        .map(|part| part.rsplit('>').next().unwrap_or_default().chars().count())
+        .sum()
 }
 
 /// Returns the title of the sort column, and whether the order is descending.
@@ -178,7 +183,7 @@ impl<T> Selection<T> {
     }
 
     /// Links to the pages before and after this one, if there are any.
-    pub(crate) fn pager(&self, query: &Query) -> Markup {
+    pub(crate) fn pager(&self, query: &Query) -> Html {
         let first = (self.page - 1) * ROWS_MAX;
         let last = first + self.rows.len();
         let page = |number: usize| query.with(&[("page", &number.to_string())]);

@@ -400,7 +400,7 @@ impl ConnectionSlot {
         let more = |open: u32| (open < listener.config.connections_max).then_some(open + 1);
         listener
             .open
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, more)
             .ok()
             .map(|_| ConnectionSlot(listener.clone()))
     }

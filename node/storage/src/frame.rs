@@ -323,7 +323,7 @@ fn decode_records(whole: &Bytes, start: u64, bytes: u64) -> Option<(Frame, Vec<u
     };
     let mut at = HEADER_BYTES + count * RECORD_BYTES;
     let mut damaged = Vec::new();
-    for entry in directory.chunks_exact(RECORD_BYTES) {
+    for entry in directory.as_chunks::<RECORD_BYTES>().0 {
         let length = u32_at(entry, 0);
         let crc = u32_at(entry, 4);
         let end = at + length as usize;

@@ -175,7 +175,7 @@ impl SpaceReservation {
     pub(super) fn resize(&mut self, bytes: u64) -> bool {
         let available = self.space.spare();
         let change = |all: u64| (all - self.bytes).checked_add(bytes).filter(|all| bytes == 0 || *all <= available);
-        let fits = self.space.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok();
+        let fits = self.space.reserved.try_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok();
         if fits {
             self.bytes = bytes;
         }

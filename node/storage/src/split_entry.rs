@@ -199,7 +199,7 @@ pub(super) fn decode_table(mut payload: &[u8]) -> Option<(Vec<BodyRow>, u32)> {
         file: row.get_u64_le(),
         position: row.get_u64_le(),
     };
-    let rows: Vec<BodyRow> = table.chunks_exact(ROW_BYTES).map(decode).collect();
+    let rows: Vec<BodyRow> = table.as_chunks::<ROW_BYTES>().0.iter().map(|row| decode(row)).collect();
     let entry_bytes = rows.iter().try_fold(u32::try_from(rest.len()).ok()?, |sum, row| sum.checked_add(row.bytes))?;
     let end = rows.iter().try_fold(0, |end, row| row.at.checked_add(row.bytes).filter(|_| row.at >= end))?;
     (count > 0 && end <= entry_bytes).then_some((rows, entry_bytes))

@@ -90,6 +90,7 @@ pub fn client(
 }
 
 /// Returns the crypto provider, which is always ring.
+#[expect(deprecated, reason = "Weft uses ring, although it has no post-quantum key exchange")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -39,8 +39,7 @@ fn murmur2(key: &[u8]) -> u32 {
     let little_endian = |bytes: &[u8]| bytes.iter().rev().fold(0, |word: u32, byte| (word << 8) | u32::from(*byte));
 
     let mut hash = SEED ^ key.len() as u32;
-    let words = key.chunks_exact(4);
-    let tail = words.remainder();
+    let (words, tail) = key.as_chunks::<4>();
     for word in words {
         let word = little_endian(word).wrapping_mul(MULTIPLIER);
         hash = hash.wrapping_mul(MULTIPLIER) ^ (word ^ (word >> 24)).wrapping_mul(MULTIPLIER);

@@ -52,6 +52,7 @@ impl Tls {
     ///
     /// `Invalid` if a file cannot be read or parsed, or if there is no trusted CA.
     pub fn config(&self, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
+        #[expect(deprecated, reason = "Weft uses ring, although it has no post-quantum key exchange")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(self.trusted_roots()?), provider.clone());
         let verifier = verifier.build().map_err(|error| Error::invalid(format!("no CA is trusted: {error}")))?;

@@ -61,7 +61,6 @@ pub(crate) fn seeded<T: Send + 'static>(seed: u64, work: impl FnOnce() -> T + Se
 /// 20 echoes over QUIC with one datagram in ten lost, then one over TCP.
 fn echo(seed: u64) -> trace::Traffic {
     seeded(seed, move || {
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let mut sim = sim(seed);
         let (server, cert) = server_config();
         let controls = [NodeControl::new("a", seed), NodeControl::new("b", seed + 1)];

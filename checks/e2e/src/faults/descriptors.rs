@@ -80,7 +80,7 @@ pub(super) async fn check() -> Result<Value> {
 
 /// Runs one idle client. It starts at the first node, stays while it is served, and otherwise tries the next node.
 async fn idle_client(addresses: Vec<String>, served: Arc<AtomicUsize>) {
-    for turn in 0.. {
+    for turn in 0..=usize::MAX {
         let address = &addresses[turn % addresses.len()];
         let Ok(Ok(mut connection)) = timeout(TIMEOUT, TcpStream::connect(address)).await else { continue };
         if connection.write_all(&[HELLO, REQUEST].concat()).await.is_err() || !is_served(&mut connection).await {

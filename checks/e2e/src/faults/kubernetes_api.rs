@@ -46,8 +46,7 @@ impl MockApi {
         std::fs::write(account.join("token"), "mock")?;
         std::fs::write(account.join("namespace"), "bus")?;
         let chain = vec![CertificateDer::from_pem_file(account.join("api.pem"))?];
-        let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
+        let tls = rustls::ServerConfig::builder()
             .with_no_client_auth()
             .with_single_cert(chain, PrivateKeyDer::from_pem_file(account.join("api.key"))?)?;
         let tls = TlsAcceptor::from(Arc::new(tls));

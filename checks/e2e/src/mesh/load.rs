@@ -80,7 +80,7 @@ async fn run_client(
 ) -> Result<Vec<CallOutcome>> {
     let mut connection = Connection::open(call.protocol, &server).await?;
     let mut outcomes = Vec::new();
-    while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_ok() {
+    while remaining.try_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_ok() {
         if next > Instant::now() {
             sleep_until(next).await;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_registry::operate::describe_moves;
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_proto::v1::{Member, MemberState, MirrorFence, MirrorPhase, MirrorStatus};
@@ -72,7 +72,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     Ok(Page::new("Cluster", body))
 }
 
-fn mirrors(query: &Query, mirrors: Vec<MirrorStatus>) -> Markup {
+fn mirrors(query: &Query, mirrors: Vec<MirrorStatus>) -> Html {
     Table::new("Mirrors")
         .text("mirror", |mirror: &MirrorStatus| mirror.name.clone(), |mirror| plain(&mirror.name))
         .text("source", |mirror| mirror.source.clone(), |mirror| plain(&mirror.source))
@@ -81,7 +81,7 @@ fn mirrors(query: &Query, mirrors: Vec<MirrorStatus>) -> Markup {
         .render(query, mirrors)
 }
 
-fn mirror_state(mirror: &MirrorStatus) -> Markup {
+fn mirror_state(mirror: &MirrorStatus) -> Html {
     match mirror.phase() {
         MirrorPhase::Promoted if mirror.fence() == MirrorFence::Pending => state(State::Warning, "fence pending"),
         MirrorPhase::Promoted => state(State::Quiet, "promoted"),
@@ -102,7 +102,7 @@ fn free(metrics: &str) -> String {
     measures::value(metrics, "weft_storage_free_bytes").map_or_else(|| show::UNKNOWN.into(), super::size)
 }
 
-fn nodes(query: &Query, mut members: Vec<Member>, free_bytes: &BTreeMap<u64, u64>) -> Markup {
+fn nodes(query: &Query, mut members: Vec<Member>, free_bytes: &BTreeMap<u64, u64>) -> Html {
     members.sort_by_key(|member| (member.state() == MemberState::Alive, !member.disk_full));
     let most = members.iter().map(|member| member.shards_owned).max().unwrap_or(0);
     let owned = move |member: &Member| {
@@ -123,11 +123,11 @@ fn nodes(query: &Query, mut members: Vec<Member>, free_bytes: &BTreeMap<u64, u64
 }
 
 /// The node's name, linked to the decisions about it.
-fn node(query: &Query, member: &Member) -> Markup {
+fn node(query: &Query, member: &Member) -> Html {
     why::link(query, &format!("node:{}", member.name), &member.name)
 }
 
-fn node_state(member: &Member) -> Markup {
+fn node_state(member: &Member) -> Html {
     let (kind, word) = match member.state() {
         MemberState::Alive if member.draining => (State::Warning, "draining"),
         MemberState::Alive if member.edge => (State::Good, "alive, edge"),
@@ -139,7 +139,7 @@ fn node_state(member: &Member) -> Markup {
     state(kind, word)
 }
 
-fn disk(member: &Member) -> Markup {
+fn disk(member: &Member) -> Html {
     if member.disk_full { state(State::Bad, "full") } else { plain("ok") }
 }
 
@@ -155,7 +155,7 @@ struct Link {
     lost: Option<f64>,
 }
 
-fn links(query: &Query, metrics: &str) -> Markup {
+fn links(query: &Query, metrics: &str) -> Html {
     let mut links = BTreeMap::<&str, Link>::new();
     for measure in measures::read(metrics) {
         let Some(of_links) = measure.name.strip_prefix("weft_link_") else { continue };

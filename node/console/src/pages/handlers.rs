@@ -1,6 +1,6 @@
 //! The list of handlers: the services that groups push their events to, and their states.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{Handler, HandlerState};
 
 use super::{Page, empty, linked, matches, plain, search, service_url, to};
@@ -37,7 +37,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     Ok(Page::new("Handlers", body))
 }
 
-pub(super) fn health(handler: &Handler) -> Markup {
+pub(super) fn health(handler: &Handler) -> Html {
     match handler.state() {
         HandlerState::Ready => state(State::Good, "ready"),
         HandlerState::Waiting => state(State::Warning, "waiting for an instance"),

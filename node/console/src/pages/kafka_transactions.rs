@@ -1,6 +1,6 @@
 //! The open Kafka transactions of a topic.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::KafkaTransaction;
 
 use super::plain;
@@ -9,7 +9,7 @@ use crate::table::Table;
 use crate::{Console, show};
 
 /// Lists the transactions that hold back a topic's readers. Returns `None` if there are none, or if they cannot be listed.
-pub(super) async fn section(console: &Console, query: &Query, topic: &str) -> Option<Markup> {
+pub(super) async fn section(console: &Console, query: &Query, topic: &str) -> Option<Html> {
     let mut transactions = console.backend().kafka_transactions(query.namespace()).await.ok()?;
     transactions
         .iter_mut()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::Service;
 
 use super::{Page, plain};
@@ -29,7 +29,7 @@ pub(super) struct MethodPath<'a> {
 }
 
 /// The methods of a service, each with a link to its form.
-pub(super) async fn list(console: &Console, query: &Query, service: &Service) -> Markup {
+pub(super) async fn list(console: &Console, query: &Query, service: &Service) -> Html {
     let own = [service.name.clone()];
     let names = if service.grpc_services.is_empty() { &own[..] } else { &service.grpc_services[..] };
     let mut rows = Vec::new();
@@ -59,7 +59,7 @@ pub(super) async fn list(console: &Console, query: &Query, service: &Service) ->
     }
 }
 
-fn message(name: &str, is_stream: bool) -> Markup {
+fn message(name: &str, is_stream: bool) -> Html {
     html! { @if is_stream { "stream of " } (name) }
 }
 
@@ -103,13 +103,13 @@ pub(super) async fn call(console: &Console, query: &Query, at: MethodPath<'_>, s
     Ok(framed(query, at, body))
 }
 
-fn framed(query: &Query, at: MethodPath<'_>, body: Markup) -> Page {
+fn framed(query: &Query, at: MethodPath<'_>, body: Html) -> Page {
     let page = Page::new(format!("{}/{}", at.grpc_service, at.method), body).without_updates();
     let service = query.link(&["services", at.service]);
     page.with_breadcrumb("Services", query.link(&["services"])).with_breadcrumb(at.service, service)
 }
 
-fn form(query: &Query, at: MethodPath<'_>, method: Option<&MethodInfo>, message: &str, seconds: &str) -> Markup {
+fn form(query: &Query, at: MethodPath<'_>, method: Option<&MethodInfo>, message: &str, seconds: &str) -> Html {
     let url = query.link(&["services", at.service, "call", at.grpc_service, at.method]) + "#answer";
     html! {
         @if let Some(method) = method {
@@ -128,7 +128,7 @@ fn form(query: &Query, at: MethodPath<'_>, method: Option<&MethodInfo>, message:
     }
 }
 
-fn render_outcome(outcome: &CallOutcome, took: Duration) -> Markup {
+fn render_outcome(outcome: &CallOutcome, took: Duration) -> Html {
     let took = show::seconds(took.as_secs_f64());
     html! {
         h2 #answer { "Response" }

@@ -22,7 +22,7 @@ mod topics;
 mod why;
 
 use http::{Response, StatusCode};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use weft_batch::codes::row_of;
 use weft_batch::{is_webhook, service_and_method};
 use weft_proto::v1::Error;
@@ -53,18 +53,18 @@ pub(crate) struct Page {
     title: String,
     /// The breadcrumbs: the title and link of each parent page.
     breadcrumbs: Vec<(String, String)>,
-    body: Markup,
+    body: Html,
     /// Whether the page receives live updates.
     live: bool,
 }
 
 impl Page {
-    fn new(title: impl Into<String>, body: Markup) -> Page {
+    fn new(title: impl Into<String>, body: Html) -> Page {
         Page { status: StatusCode::OK, title: title.into(), breadcrumbs: Vec::new(), body, live: true }
     }
 
     /// An error page.
-    pub(crate) fn of_status(status: StatusCode, title: &str, body: Markup) -> Page {
+    pub(crate) fn of_status(status: StatusCode, title: &str, body: Html) -> Page {
         Page { status, ..Page::new(title, body) }.without_updates()
     }
 
@@ -80,7 +80,7 @@ impl Page {
     }
 
     /// Renders the markup inside the frame, which is also the content of a live update.
-    pub(crate) fn content(&self) -> Markup {
+    pub(crate) fn content(&self) -> Html {
         html! {
             @if !self.breadcrumbs.is_empty() {
                 p.crumbs { @for (title, link) in &self.breadcrumbs { a href=(link) { (title) } " / " } }
@@ -235,27 +235,27 @@ impl From<Error> for PageError {
 }
 
 /// Renders a row of labelled values.
-fn facts(facts: &[(&str, Markup)]) -> Markup {
+fn facts(facts: &[(&str, Html)]) -> Html {
     html! { dl.facts { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } } }
 }
 
 /// A value of `facts` that is plain text.
-fn plain(text: impl AsRef<str>) -> Markup {
+fn plain(text: impl AsRef<str>) -> Html {
     html! { (text.as_ref()) }
 }
 
 /// Explains a degraded state. Renders nothing if `text` is empty.
-fn problem_note(state: State, text: &str) -> Markup {
+fn problem_note(state: State, text: &str) -> Html {
     html! { @if !text.is_empty() { p.note.error[state == State::Bad].caution[state != State::Bad] { (text) } } }
 }
 
 /// Shows the command that creates the first item of an empty list.
-fn empty(text: &str, command: &str) -> Markup {
+fn empty(text: &str, command: &str) -> Html {
     html! { p { (text) } pre { (command) } }
 }
 
 /// The form that filters a list.
-fn search(query: &Query, text: &str) -> Markup {
+fn search(query: &Query, text: &str) -> Html {
     html! {
         form.search method="get" role="search" {
             label { (text) input type="search" name="q" value=(query.get("q")); }
@@ -271,12 +271,12 @@ fn matches(query: &Query, name: &str) -> bool {
 }
 
 /// A submit button that sends `name=value`.
-fn button(class: Option<&str>, name: &str, value: &str, text: &str) -> Markup {
+fn button(class: Option<&str>, name: &str, value: &str, text: &str) -> Html {
     html! { button type="submit" class=[class] name=(name) value=(value) { (text) } }
 }
 
 /// A link to a page of the same namespace.
-fn to(query: &Query, segments: &[&str], text: &str) -> Markup {
+fn to(query: &Query, segments: &[&str], text: &str) -> Html {
     html! { a href=(query.link(segments)) { (text) } }
 }
 
@@ -292,12 +292,12 @@ fn service_url(query: &Query, service: &str) -> String {
 }
 
 /// Text with a link, if there is one.
-fn linked(link: &str, text: &str) -> Markup {
+fn linked(link: &str, text: &str) -> Html {
     html! { @if link.is_empty() { (text) } @else { a href=(link) { (text) } } }
 }
 
 /// Renders a handler's target, linked to its service.
-fn handler_link(query: &Query, written: &str) -> Markup {
+fn handler_link(query: &Query, written: &str) -> Html {
     linked(&handler(query, written).unwrap_or_default().1, written)
 }
 
@@ -312,6 +312,6 @@ fn offset(value: f64) -> String {
 }
 
 /// Returns empty markup.
-fn nothing() -> Markup {
-    PreEscaped(String::new())
+fn nothing() -> Html {
+    Html::default()
 }

@@ -1,6 +1,6 @@
 //! The list of observers: ephemeral subscribers, which receive events without a group.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{Observer, Topic};
 
 use super::{Page, empty, matches, plain, search, to};
@@ -31,7 +31,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
 }
 
 /// Observers, each with its topic.
-pub(super) fn table(query: &Query, now: i64, observers: Vec<(String, Observer)>) -> Markup {
+pub(super) fn table(query: &Query, now: i64, observers: Vec<(String, Observer)>) -> Html {
     if observers.is_empty() {
         return empty("No observers. To watch events as they arrive:", "weft subscribe orders --name dashboard");
     }

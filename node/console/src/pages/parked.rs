@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_events::shard::parked;
 use weft_proto::v1::{GroupCursor, OffsetRange, SettleEventsRequest, Settlement};
 
@@ -97,13 +97,7 @@ fn of_group(stored: StoredEvent, topic: &str, group: &str) -> Option<Parked> {
 }
 
 /// Renders the list, with buttons to retry or drop the selected events.
-pub(super) fn table(
-    query: &Query,
-    topic: &str,
-    group: &str,
-    now: i64,
-    parked: Result<Vec<Parked>, PageError>,
-) -> Markup {
+pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, parked: Result<Vec<Parked>, PageError>) -> Html {
     let sent = query.rejected_form("parked");
     let parked = match parked {
         Ok(parked) => parked,

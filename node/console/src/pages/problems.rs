@@ -1,6 +1,6 @@
 //! The list of current problems, across all namespaces.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_routing::call_stats;
 use weft_common::text::escape;
@@ -175,7 +175,7 @@ pub(super) fn group_problem(state: GroupState, lag: u64, has_handler: bool) -> O
     })
 }
 
-pub(super) fn list(mut problems: Vec<Problem>) -> Markup {
+pub(super) fn list(mut problems: Vec<Problem>) -> Html {
     problems.sort_by_key(|problem| problem.state);
     let unlisted = problems.split_off(problems.len().min(LISTED_MAX)).len();
     html! {

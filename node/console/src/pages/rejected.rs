@@ -1,7 +1,7 @@
 //! Shows a rejected form again, with its input and the error.
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Page, SECTIONS, events, find, flow, search, why};
 use crate::form::{Form, RejectedForm, error_note};
@@ -38,7 +38,7 @@ pub(super) async fn after_post(
 }
 
 /// A form that sends the same fields again.
-fn resubmit(query: &Query, fields: &Form) -> Markup {
+fn resubmit(query: &Query, fields: &Form) -> Html {
     html! {
         form.grid method="post" action=(query.with(&[])) {
             @for (name, value) in fields.iter() {

@@ -1,7 +1,7 @@
 //! The pages of schedules: their events, timing and state.
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::schedule::When;
 use weft_proto::v1::{PauseScheduleRequest, Schedule, ScheduleRequest};
 
@@ -37,7 +37,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     Ok(Page::new("Schedules", body))
 }
 
-fn running(is_paused: bool) -> Markup {
+fn running(is_paused: bool) -> Html {
     if is_paused { state(State::Warning, "paused") } else { state(State::Good, "running") }
 }
 
@@ -76,7 +76,7 @@ pub(super) async fn one(console: &Console, query: &Query, name: &str) -> Result<
     Ok(Page::new(format!("Schedule {name}"), body).with_breadcrumb("Schedules", query.link(&["schedules"])))
 }
 
-fn forms(query: &Query, name: &str, paused: bool) -> Markup {
+fn forms(query: &Query, name: &str, paused: bool) -> Html {
     html! {
         (query.rejected_form("fire").error())
         (query.rejected_form("pause").error())

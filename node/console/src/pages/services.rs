@@ -8,7 +8,7 @@ mod settings;
 pub(super) mod tap;
 mod this_node;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_routing::call_stats::worst_first;
 use weft_proto::v1::{Error, GetTrafficRequest, Service, ServiceTraffic, TrafficReport, TrafficStats};
 
@@ -105,7 +105,7 @@ fn latency(us: u64) -> Option<f64> {
 }
 
 /// States which calls the statistics cover.
-pub(super) fn coverage(report: &Result<TrafficReport, Error>) -> Markup {
+pub(super) fn coverage(report: &Result<TrafficReport, Error>) -> Html {
     html! {
         @if let Ok(report) = report {
             p.faint { "Calls of the last " (WINDOW_MS / 1_000) " seconds, summed over " (show::counted(report.nodes.into(), "node")) "." }
@@ -115,7 +115,7 @@ pub(super) fn coverage(report: &Result<TrafficReport, Error>) -> Markup {
 }
 
 /// States which calls are missing from the statistics, if any.
-pub(super) fn omissions(report: &Result<TrafficReport, Error>) -> Markup {
+pub(super) fn omissions(report: &Result<TrafficReport, Error>) -> Html {
     html! {
         @match report {
             Err(error) => p.note { "Call statistics are unavailable. " (show::sentence(&error.message)) },

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_base::history;
 use weft_proto::v1::{Event, GroupDescription, PartitionDescription, Retention, TopicDescription};
 
@@ -82,7 +82,7 @@ fn newest(
     found: Result<Vec<StoredEvent>, PageError>,
     is_incomplete: bool,
     now: i64,
-) -> Markup {
+) -> Html {
     let mut found = match found {
         Ok(found) => found,
         Err(refusal) => return html! { p { (refusal.message) "." } },
@@ -114,7 +114,7 @@ fn retention_text(retention: &Retention) -> String {
     if limits.is_empty() { "unlimited".to_owned() } else { format!("delete {}", limits.join(", or ")) }
 }
 
-fn partitions_table(query: &Query, topic: &str, partitions: Vec<PartitionDescription>) -> Markup {
+fn partitions_table(query: &Query, topic: &str, partitions: Vec<PartitionDescription>) -> Html {
     let link = |partition: u32| {
         let number = partition.to_string();
         let href = query.link_with(&["topics", topic, "events"], &[("partition", &number)]);
@@ -133,11 +133,11 @@ fn partitions_table(query: &Query, topic: &str, partitions: Vec<PartitionDescrip
         .render(query, partitions)
 }
 
-fn no_owner() -> Markup {
+fn no_owner() -> Html {
     show::state(show::State::Bad, "none")
 }
 
-fn groups_table(query: &Query, topic: &str, mut groups: Vec<(GroupStatus, GroupDescription)>) -> Markup {
+fn groups_table(query: &Query, topic: &str, mut groups: Vec<(GroupStatus, GroupDescription)>) -> Html {
     if groups.is_empty() {
         return empty(
             "No consumer groups yet. The first consumer creates its group:",
@@ -159,7 +159,7 @@ fn groups_table(query: &Query, topic: &str, mut groups: Vec<(GroupStatus, GroupD
         .render(query, groups)
 }
 
-fn form(query: &Query, topic: &str) -> Markup {
+fn form(query: &Query, topic: &str) -> Html {
     let sent = query.rejected_form("publish");
     html! {
         (sent.error())

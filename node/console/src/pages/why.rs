@@ -1,6 +1,6 @@
 //! Recent decisions about a shard, a service, a node or a call.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_control::decisions::subject;
 use weft_proto::v1::{Decision, ListDecisionsResponse};
 
@@ -23,7 +23,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
 }
 
 /// The page's form, followed by `content`.
-pub(super) fn framed(query: &Query, content: Markup) -> Page {
+pub(super) fn framed(query: &Query, content: Html) -> Page {
     let body = html! {
         form.search method="get" role="search" {
             label { "Subject" input type="search" name="about" value=(query.get("about")); }
@@ -37,7 +37,7 @@ pub(super) fn framed(query: &Query, content: Markup) -> Page {
 }
 
 /// The decisions about a subject, as a section of its page.
-pub(super) async fn section(console: &Console, query: &Query, about: &str) -> Markup {
+pub(super) async fn section(console: &Console, query: &Query, about: &str) -> Html {
     // The rest of the page is useful without them.
     let Ok(found) = console.backend().decisions(query.namespace(), about).await else { return nothing() };
     html! {
@@ -47,11 +47,11 @@ pub(super) async fn section(console: &Console, query: &Query, about: &str) -> Ma
 }
 
 /// A link to the decisions about a subject.
-pub(super) fn link(query: &Query, about: &str, text: &str) -> Markup {
+pub(super) fn link(query: &Query, about: &str, text: &str) -> Html {
     html! { a href=(query.link_with(&["why"], &[("about", about)])) { (text) } }
 }
 
-fn render_decisions(console: &Console, query: &Query, found: ListDecisionsResponse) -> Markup {
+fn render_decisions(console: &Console, query: &Query, found: ListDecisionsResponse) -> Html {
     let now = console.backend().now_ms();
     let ListDecisionsResponse { now: sentences, mut decisions, silent } = found;
     // Show the newest decisions first.

@@ -181,7 +181,7 @@ impl Topics for FakeService {
     }
     async fn describe_group(&self, _: Request<DescribeGroupRequest>) -> Result<Response<GroupDescription>, Status> {
         let Fault::CursorsLate(left) = &self.fault else { return Err(Status::unimplemented("not here")) };
-        let is_late = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+        let is_late = left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
         let cursor = |partition| GroupCursor { partition, acked_below: 1, ..GroupCursor::default() };
         let cursors = (0..PARTITIONS).filter(|_| !is_late).map(cursor).collect();
         let settings = GroupSettings { dead_letter_topic: Some(TOPIC.into()), ..GroupSettings::default() };

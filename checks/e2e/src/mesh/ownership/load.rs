@@ -54,7 +54,7 @@ impl CounterLoad {
 
 async fn run_client(node: String, seed: u64, calls: Arc<Mutex<Vec<Increment>>>) {
     let mut connection = None;
-    for turn in seed << 32.. {
+    for turn in seed << 32..=u64::MAX {
         let key = format!("key-{}", weft_common::rng::mix(turn) % KEYS);
         let began = Instant::now();
         let result = timeout(CLIENT_TIMEOUT, increment(&node, &mut connection, &key)).await;

@@ -3,7 +3,7 @@
 mod search;
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Page, facts, plain, why};
 use crate::backend::{BrowseRequest, BrowseStart, StoredEvent};
@@ -69,7 +69,7 @@ fn previewed(console: &Console, query: &Query, topic: &str, stored: StoredEvent)
 }
 
 /// Renders the last fields of a filter form: the namespace, the format selector and the submit button.
-fn choice(query: &Query) -> Markup {
+fn choice(query: &Query) -> Html {
     html! {
         @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
         label { "Format" select name="format" {
@@ -80,12 +80,12 @@ fn choice(query: &Query) -> Markup {
 }
 
 /// The form that chooses the format of a single event.
-pub(super) fn format_form(query: &Query) -> Markup {
+pub(super) fn format_form(query: &Query) -> Html {
     html! { form.search method="get" { (choice(query)) } }
 }
 
 /// The list's page: its form, followed by `content`.
-pub(super) fn framed(query: &Query, topic: &str, content: Markup) -> Page {
+pub(super) fn framed(query: &Query, topic: &str, content: Html) -> Page {
     let body = html! {
         form.search method="get" role="search" {
             label { "Key" input type="search" name="key" value=(query.get("key")); }
@@ -141,7 +141,7 @@ fn from(query: &Query, partition: Option<u32>) -> Result<BrowseStart, PageError>
     Ok(parse_time("Stored since", query.get("since"))?.map_or(BrowseStart::Last(ROWS_MAX as u64), BrowseStart::Time))
 }
 
-fn neighbours(query: &Query, topic: &str, partition: u32, first: u64, last: u64) -> Markup {
+fn neighbours(query: &Query, topic: &str, partition: u32, first: u64, last: u64) -> Html {
     let partition = partition.to_string();
     let at = |offset: u64| {
         let offset = offset.to_string();
@@ -156,7 +156,7 @@ fn neighbours(query: &Query, topic: &str, partition: u32, first: u64, last: u64)
 }
 
 /// A list of events.
-pub(super) fn events(query: &Query, topic: &str, events: Vec<StoredEvent>, now: i64) -> Markup {
+pub(super) fn events(query: &Query, topic: &str, events: Vec<StoredEvent>, now: i64) -> Html {
     let link = |it: &StoredEvent| {
         html! { a href=(event_url(query, topic, it.partition, it.offset)) { (it.partition) "/" (it.offset) } }
     };
@@ -200,7 +200,7 @@ pub(super) async fn one(
         .with_breadcrumb("Events", list))
 }
 
-fn event_details(stored: &StoredEvent) -> Markup {
+fn event_details(stored: &StoredEvent) -> Html {
     let event = &stored.event;
     let readable = stored.readable();
     let shown = &readable[..readable.len().min(SHOWN_MAX)];

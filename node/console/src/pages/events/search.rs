@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::hashing::partition_with;
 use weft_proto::v1::{Event, PartitionDescription};
@@ -27,7 +27,7 @@ pub(super) async fn results(
     topic: &str,
     partition: Option<u32>,
     from: &BrowseStart,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let key = query.get("key").as_bytes();
     let filter = Filter::parse_any(query.get("filter").trim());
     let filter = filter.map_err(|error| PageError::invalid(error.to_string()))?;
@@ -93,7 +93,7 @@ fn parse_cursor(text: &str) -> Result<BTreeMap<u32, u64>, PageError> {
     cursor.ok_or_else(|| PageError::invalid("The search position in this link is invalid. Search again"))
 }
 
-fn summary(query: &Query, matches: usize, partitions: &[PartitionSearch], only: Option<u32>) -> Markup {
+fn summary(query: &Query, matches: usize, partitions: &[PartitionSearch], only: Option<u32>) -> Html {
     let searched = partitions.iter().map(PartitionSearch::searched).sum();
     let remaining: u64 = partitions.iter().map(PartitionSearch::unsearched).sum();
     let unfinished = partitions.iter().filter(|it| !it.remaining.is_empty());
@@ -112,7 +112,7 @@ fn summary(query: &Query, matches: usize, partitions: &[PartitionSearch], only: 
     }
 }
 
-fn ranges(query: &Query, partitions: Vec<PartitionSearch>) -> Markup {
+fn ranges(query: &Query, partitions: Vec<PartitionSearch>) -> Html {
     let searched = |it: &PartitionSearch| match it.searched() {
         0 => html! { "none" },
         _ => html! { (it.remaining.end) " to " (it.began_below - 1) },

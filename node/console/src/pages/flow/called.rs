@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_events::flow::Queue;
 use weft_proto::v1::Service;
 
@@ -42,7 +42,7 @@ impl Row<'_> {
 }
 
 /// Renders the table of the services that this node's clients have called.
-pub(super) fn section(console: &Console, query: &Query, services: &[Service], within: Option<Duration>) -> Markup {
+pub(super) fn section(console: &Console, query: &Query, services: &[Service], within: Option<Duration>) -> Html {
     let metrics = console.backend().metrics();
     let counted = calls::read(&metrics, query.namespace());
     let rows = services.iter().filter_map(|service| {

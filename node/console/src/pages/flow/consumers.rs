@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_events::flow::Queue;
 use weft_proto::v1::GroupFlow;
 
@@ -14,7 +14,7 @@ use crate::query::Query;
 const COMPARED: u32 = 12;
 
 /// Renders the form for the target response time.
-pub(in crate::pages) fn form(query: &Query) -> Markup {
+pub(in crate::pages) fn form(query: &Query) -> Html {
     html! {
         form.search method="get" {
             @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
@@ -35,7 +35,7 @@ pub(super) fn needed(flow: &GroupFlow) -> (String, String) {
 
 /// Renders the number of consumers needed for the target time, and a chart of the predicted p99 response time by
 /// consumer count.
-pub(super) fn estimate(flow: &GroupFlow, within: Option<Duration>) -> Markup {
+pub(super) fn estimate(flow: &GroupFlow, within: Option<Duration>) -> Html {
     let limit_ms = within.map(|time| time.as_secs_f64() * 1e3);
     let bars = bars(flow);
     let (needed, remark) = needed(flow);

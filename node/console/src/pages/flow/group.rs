@@ -1,7 +1,7 @@
 //! The flow page of one group: its measurements, the predictions of an M/M/c queue, and the event lifecycle.
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{FlowPrediction, GroupFlow};
 
 use super::{consumers, difference, lifecycle, measured, off, percent, request, time, within};
@@ -48,7 +48,7 @@ fn known(ms: f64) -> String {
 }
 
 /// Compares the measurements with an M/M/c queue that has the same arrival rate, service time and number of consumers.
-fn comparison(flow: &GroupFlow) -> Markup {
+fn comparison(flow: &GroupFlow) -> Html {
     let of = |value: fn(&FlowPrediction) -> f64| flow.predicted.as_ref().map(value);
     let unknown = || show::UNKNOWN.to_owned();
     let waiting = flow.waiting as f64;

@@ -1,6 +1,6 @@
 //! The event lifecycle as a Markov chain: the mean time in each state, and the transition probabilities.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{EventsWay, GroupFlow};
 
 use super::{percent, time};
@@ -32,7 +32,7 @@ const WIDTH: u32 = 130;
 const HEIGHT: u32 = 46;
 
 /// Renders the chain as a diagram and as a table.
-pub(super) fn render(flow: &GroupFlow) -> Markup {
+pub(super) fn render(flow: &GroupFlow) -> Html {
     let Some(way) = &flow.way else { return html! { p { "No event has reached a final state recently." } } };
     let Transitions { expires, consumed, parked, returns } = Transitions::of(way);
     let transport = time(way.transport_ms);
@@ -78,7 +78,7 @@ pub(super) fn render(flow: &GroupFlow) -> Markup {
 }
 
 /// Draws a state with its name and the mean time that events spend in it.
-fn state_box((x, y): (u32, u32), name: &str, takes: &str) -> Markup {
+fn state_box((x, y): (u32, u32), name: &str, takes: &str) -> Html {
     let middle = x + WIDTH / 2;
     html! {
         rect x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}
@@ -88,7 +88,7 @@ fn state_box((x, y): (u32, u32), name: &str, takes: &str) -> Markup {
 }
 
 /// Draws a transition as an arrow labelled with its probability.
-fn step(from: (u32, u32), to: (u32, u32), text: (u32, u32), share: &str) -> Markup {
+fn step(from: (u32, u32), to: (u32, u32), text: (u32, u32), share: &str) -> Html {
     html! {
         path.edge d=(format!("M{} {}L{} {}", from.0, from.1, to.0 - 6, to.1)) {}
         path.head d=(format!("M{} {}l-8 -4v8z", to.0, to.1)) {}

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{DescribeFlowRequest, Group, GroupFlow, Service};
 
 use super::{Page, empty, handler, handler_link, to};
@@ -116,7 +116,7 @@ async fn flows(
     found.into_iter().flat_map(by_name).collect()
 }
 
-fn table(query: &Query, rows: Vec<Row>, has_target: bool) -> Markup {
+fn table(query: &Query, rows: Vec<Row>, has_target: bool) -> Html {
     let link = |row: &Row| {
         html! {
             (to(query, &["flow", &row.group.topic, &row.group.name], &row.group.name))
@@ -156,7 +156,7 @@ struct Load<'a> {
     load: f64,
 }
 
-fn by_service(query: &Query, rows: &[Row], services: &[Service]) -> Markup {
+fn by_service(query: &Query, rows: &[Row], services: &[Service]) -> Html {
     let mut loads = BTreeMap::<&str, Load<'_>>::new();
     for Row { group, flow } in rows {
         let Some((service, link)) = handler(query, &group.handler) else { continue };

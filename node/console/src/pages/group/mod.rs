@@ -5,7 +5,7 @@ pub(super) mod seek;
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{ConfigureGroupRequest, GroupCursor, GroupDescription, GroupMember, GroupSettings};
 
 use super::groups::GroupStatus;
@@ -103,7 +103,7 @@ async fn oldest(console: &Console, query: &Query, topic: &str, cursors: &[GroupC
     found.iter().map(|stored| stored.stored_ms).min()
 }
 
-fn pause_form(query: &Query, topic: &str, name: &str, paused: bool) -> Markup {
+fn pause_form(query: &Query, topic: &str, name: &str, paused: bool) -> Html {
     html! {
         (query.rejected_form("pause").error())
         form.inline method="post" action=(query.link(&["groups", topic, name, "pause"])) {
@@ -148,7 +148,7 @@ fn advice_without_consumers(topic: &str, group: &str) -> (&'static str, String) 
     }
 }
 
-fn consumers(query: &Query, topic: &str, group: &GroupDescription, handler: &str) -> Markup {
+fn consumers(query: &Query, topic: &str, group: &GroupDescription, handler: &str) -> Html {
     if !handler.is_empty() {
         return html! { p { "Events are pushed to " (handler) ". " (super::to(query, &["handlers"], "Handler status")) } };
     }
@@ -164,7 +164,7 @@ fn consumers(query: &Query, topic: &str, group: &GroupDescription, handler: &str
         .render(query, group.members.clone())
 }
 
-fn cursors(query: &Query, cursors: Vec<GroupCursor>) -> Markup {
+fn cursors(query: &Query, cursors: Vec<GroupCursor>) -> Html {
     Table::new("Partitions")
         .count("partition", |it: &GroupCursor| Some(it.partition.into()))
         .count("lag", |it| Some(it.lag))
@@ -175,7 +175,7 @@ fn cursors(query: &Query, cursors: Vec<GroupCursor>) -> Markup {
         .render(query, cursors)
 }
 
-fn settings(settings: &GroupSettings) -> Markup {
+fn settings(settings: &GroupSettings) -> Html {
     let time = |ms: u32| show::seconds(f64::from(ms) / 1e3);
     let or_none = |limit: u32| if limit == 0 { "no limit".into() } else { show::count(limit.into()) };
     let rate_limit = match settings.rate_limit() {

@@ -1,6 +1,6 @@
 //! A group's running and retrying events, with actions that retry, dead-letter or skip them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{
     GroupMember, ListPendingEventsRequest, ListPendingEventsResponse, OffsetRange, PendingEvent, SettleEventsRequest,
     Settlement,
@@ -44,7 +44,7 @@ pub(super) async fn list(console: &Console, query: &Query, topic: &str, group: &
 }
 
 /// Renders the list, with buttons for the selected events.
-pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, list: PendingList) -> Markup {
+pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, list: PendingList) -> Html {
     let sent = query.rejected_form("pending");
     let page = match list.page {
         Ok(page) => page,
@@ -85,7 +85,7 @@ pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, list: Pen
 }
 
 /// Reports the action that led to this page, if one did.
-fn outcome(query: &Query) -> Markup {
+fn outcome(query: &Query) -> Html {
     let action = ACTIONS.iter().find(|(name, ..)| *name == query.get("by"));
     html! {
         @if let Some((count, (.., text))) = query.number("affected").zip(action) {
@@ -94,7 +94,7 @@ fn outcome(query: &Query) -> Markup {
     }
 }
 
-fn row(query: &Query, topic: &str, event: &PendingEvent, now: i64) -> Markup {
+fn row(query: &Query, topic: &str, event: &PendingEvent, now: i64) -> Html {
     let name = format!("{}/{}", event.partition, event.offset);
     let is_checked = query.rejected_form("pending").has("event", &name);
     html! {
@@ -118,7 +118,7 @@ fn consumer_label(member: &GroupMember) -> &str {
     [&member.name, &member.address].into_iter().find(|text| !text.is_empty()).unwrap_or(&member.node)
 }
 
-fn pager(query: &Query, segments: &[&str], failed_only: bool, next_page_token: &str) -> Markup {
+fn pager(query: &Query, segments: &[&str], failed_only: bool, next_page_token: &str) -> Html {
     let scope = ("pending", if failed_only { "failed" } else { "all" });
     let is_first = query.get("pending_from").is_empty();
     html! {

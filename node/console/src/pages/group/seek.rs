@@ -1,6 +1,6 @@
 //! The form that moves a consumer group to another position.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::{SeekGroupRequest, StartAt};
 
 use crate::form::{Form, RejectedForm, parse_number, parse_time};
@@ -15,7 +15,7 @@ const POSITIONS: [(&str, &str, StartAt); 4] = [
     ("time", "a time", StartAt::Time),
 ];
 
-pub(super) fn form(query: &Query, topic: &str, group: &str) -> Markup {
+pub(super) fn form(query: &Query, topic: &str, group: &str) -> Html {
     let sent = query.rejected_form("seek");
     html! {
         (confirmation(query))
@@ -29,7 +29,7 @@ pub(super) fn form(query: &Query, topic: &str, group: &str) -> Markup {
 }
 
 /// Confirms the seek that has redirected to this page, if any.
-pub(in crate::pages) fn confirmation(query: &Query) -> Markup {
+pub(in crate::pages) fn confirmation(query: &Query) -> Html {
     html! {
         @if let Some(count) = query.number("moved") {
             p.note role="status" tabindex="-1" autofocus { "Moved the group in " (show::counted(count, "partition")) "." }
@@ -38,7 +38,7 @@ pub(in crate::pages) fn confirmation(query: &Query) -> Markup {
 }
 
 /// The fields that [`parse_position`] reads.
-pub(in crate::pages) fn position_fields(sent: &RejectedForm) -> Markup {
+pub(in crate::pages) fn position_fields(sent: &RejectedForm) -> Html {
     html! {
         label { "Move to" select name="to" required {
             option value="" { "choose a position" }

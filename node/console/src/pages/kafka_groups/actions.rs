@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_proto::v1::KafkaGroup;
 
 use crate::form::Form;
@@ -10,7 +10,7 @@ use crate::pages::group::seek::{confirmation, parse_position, position_fields};
 use crate::query::Query;
 use crate::{Console, PageError};
 
-pub(super) fn forms(query: &Query, group: &KafkaGroup) -> Markup {
+pub(super) fn forms(query: &Query, group: &KafkaGroup) -> Html {
     let action = |name: &str| query.link_with(&["groups", "kafka", name], &[("group", &group.name)]);
     let topics: BTreeSet<&str> = group.offsets.iter().map(|offset| offset.topic.as_str()).collect();
     let sent = query.rejected_form("seek");

@@ -5,7 +5,7 @@ mod actions;
 use std::collections::BTreeMap;
 
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_common::text::escape;
 use weft_proto::v1::{ErrorCode, KafkaGroup, KafkaGroupMember, KafkaGroupOffset, KafkaGroupState, KafkaGroupSummary};
 
@@ -31,7 +31,7 @@ struct KafkaGroupRow {
 }
 
 /// Lists the groups that have offsets for `topic`, or those that match the page's filter. Returns `None` if there are none.
-pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str>) -> Option<Markup> {
+pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str>) -> Option<Html> {
     let mut groups = match console.backend().kafka_groups(query.namespace()).await {
         Ok(groups) => groups,
         // Such a cluster cannot have Kafka groups.
@@ -141,7 +141,7 @@ fn status(console: &Console, group: &KafkaGroup) -> GroupStatus {
     GroupStatus { state: GroupState::of(false, progress, &recent), progress, rate }
 }
 
-fn members_table(query: &Query, members: Vec<KafkaGroupMember>) -> Markup {
+fn members_table(query: &Query, members: Vec<KafkaGroupMember>) -> Html {
     let assignments = |member: &KafkaGroupMember| {
         let topics = member.assignments.iter().map(|assignment| {
             let partitions: Vec<String> = assignment.partitions.iter().map(u32::to_string).collect();
@@ -158,7 +158,7 @@ fn members_table(query: &Query, members: Vec<KafkaGroupMember>) -> Markup {
         .render(query, members)
 }
 
-fn offsets_table(query: &Query, offsets: Vec<KafkaGroupOffset>) -> Markup {
+fn offsets_table(query: &Query, offsets: Vec<KafkaGroupOffset>) -> Html {
     Table::new("Committed offsets")
         .text("topic", |it: &KafkaGroupOffset| it.topic.clone(), |it| to(query, &["topics", &it.topic], &it.topic))
         .count("partition", |it| Some(it.partition.into()))
@@ -180,11 +180,11 @@ pub(super) fn url(query: &Query, group: &str) -> String {
     query.link_with(&["groups", "kafka"], &[("group", group)])
 }
 
-fn link(query: &Query, group: &str) -> Markup {
+fn link(query: &Query, group: &str) -> Html {
     html! { a href=(url(query, group)) { (escape(group, &[])) } }
 }
 
-fn topic_links(query: &Query, topics: &[String]) -> Markup {
+fn topic_links(query: &Query, topics: &[String]) -> Html {
     html! { @for (index, topic) in topics.iter().enumerate() { @if index > 0 { ", " } (to(query, &["topics", topic], topic)) } }
 }
 

@@ -1,6 +1,6 @@
 //! The map's connections that bypass the mesh.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_routing::call_stats::format_peer;
 use weft_proto::v1::{Bypass, TrafficReport};
@@ -32,7 +32,7 @@ pub(super) fn add_edge(graph: &mut CallGraph, workload: Node, bypass: &Bypass) {
     }
 }
 
-pub(super) fn table(query: &Query, bypasses: Vec<&Bypass>) -> Markup {
+pub(super) fn table(query: &Query, bypasses: Vec<&Bypass>) -> Html {
     let direction = |bypass: &&Bypass| if bypass.inbound { "from" } else { "to" }.to_owned();
     let table = Table::new("Connections that bypass the mesh")
         .text("workload", |bypass: &&Bypass| bypass.workload.clone(), |bypass| html! { (bypass.workload) })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_routing::call_stats::{ANONYMOUS_NAME, format_encryption, worst_first};
 use weft_proto::v1::{Encryption, NamedTraffic, ServiceTraffic, TrafficReport};
@@ -65,7 +65,7 @@ impl MapScope<'_> {
 }
 
 /// Renders the calls to and from the page's namespace. `report` covers all namespaces.
-pub(super) fn section(query: &Query, states: &ServiceStates, report: &TrafficReport) -> Markup {
+pub(super) fn section(query: &Query, states: &ServiceStates, report: &TrafficReport) -> Html {
     let scope = MapScope { query, states };
     let mut served: BTreeMap<&str, Vec<&ServiceTraffic>> = BTreeMap::new();
     for service in &report.services {
@@ -153,7 +153,7 @@ fn graph(scope: &MapScope<'_>, rows: &[CallRow<'_>]) -> CallGraph {
     graph
 }
 
-fn table(scope: &MapScope<'_>, rows: Vec<CallRow<'_>>) -> Markup {
+fn table(scope: &MapScope<'_>, rows: Vec<CallRow<'_>>) -> Html {
     let link = |node: Node| linked(&node.link, &node.text);
     let caller = |row: &CallRow<'_>| html! { (link(scope.caller_box(row))) @if row.serves.len() == 1 { small { "as " (row.calls.name) } } };
     Table::new("Callers")

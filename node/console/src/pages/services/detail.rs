@@ -1,6 +1,6 @@
 //! One service: its state, history, routes, subsets, instances, settings, methods and callers.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_registry::registry::names;
 use weft_cluster_routing::call_stats::worst_first;
 use weft_proto::v1::{Instance, InstanceTraffic, NamedTraffic, ServiceDescription, SubsetTraffic, TrafficStats};
@@ -101,7 +101,7 @@ fn ranked(rows: &[NamedTraffic]) -> Vec<NamedTraffic> {
     rows
 }
 
-fn callers_table(query: &Query, callers: &[NamedTraffic]) -> Markup {
+fn callers_table(query: &Query, callers: &[NamedTraffic]) -> Html {
     named_table("Callers", "caller")
         .count("open", |it| Some(it.open.into()))
         .text("encryption", |it| health::of_encryption(it).sort_key(), |it| health::of_encryption(it).render())
@@ -116,7 +116,7 @@ fn named_table(caption: &'static str, column: &'static str) -> Table<'static, Na
         .count("rejected", |it| Some(it.stats?.rejections))
 }
 
-fn subsets_table(query: &Query, subsets: &[SubsetTraffic]) -> Markup {
+fn subsets_table(query: &Query, subsets: &[SubsetTraffic]) -> Html {
     let total: f64 = subsets.iter().filter_map(|it| it.stats.as_ref()).map(|stats| stats.calls_per_second).sum();
     let share = move |it: &SubsetTraffic| (total > 0.0).then_some(it.stats.as_ref()?.calls_per_second / total);
     let table = Table::new("Subsets")
@@ -128,7 +128,7 @@ fn subsets_table(query: &Query, subsets: &[SubsetTraffic]) -> Markup {
     with_call_columns(table, |it| it.stats.as_ref()).render_all(query, rows)
 }
 
-fn instances_table(query: &Query, now: i64, instances: Vec<Instance>, traffic: &[InstanceTraffic]) -> Markup {
+fn instances_table(query: &Query, now: i64, instances: Vec<Instance>, traffic: &[InstanceTraffic]) -> Html {
     let row = |instance: Instance| InstanceRow { traffic: traffic.iter().find(|it| it.id == instance.id), instance };
     let mut rows: Vec<_> = instances.into_iter().map(row).collect();
     rows.sort_by_key(|row| {
@@ -154,7 +154,7 @@ fn instances_table(query: &Query, now: i64, instances: Vec<Instance>, traffic: &
 }
 
 /// An instance's state, with the reason below it.
-fn instance_state(row: &InstanceRow<'_>) -> Markup {
+fn instance_state(row: &InstanceRow<'_>) -> Html {
     let ejection = row.traffic.filter(|traffic| row.instance.healthy && !traffic.ejected_by.is_empty());
     html! {
         (health::of_instance(&row.instance, row.traffic).render())

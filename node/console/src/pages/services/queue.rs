@@ -1,6 +1,6 @@
 //! The queued calls of a service.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_registry::registry::{CALL_QUEUE_GROUP, call_queue_topic};
 use weft_proto::v1::{GroupCursor, Service};
 
@@ -9,7 +9,7 @@ use crate::query::Query;
 use crate::{Console, show};
 
 /// Returns the section, or `None` if the service has no queue.
-pub(super) async fn section(console: &Console, query: &Query, service: &Service) -> Option<Markup> {
+pub(super) async fn section(console: &Console, query: &Query, service: &Service) -> Option<Html> {
     service.policies.iter().filter_map(|policy| policy.durable.as_ref()).find(|durable| !durable.queue_disabled)?;
     let topic = call_queue_topic(&service.name);
     let group = console.backend().group(&service.namespace, &topic, CALL_QUEUE_GROUP).await.ok();

@@ -1,6 +1,6 @@
 //! A service's policies, and the owners of its keys.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_routing::ownership::{self, OwnerSummary};
 use weft_cluster_routing::route::describe_policy;
 use weft_proto::v1::{Balance, DescribeSlotsResponse, Service};
@@ -18,7 +18,7 @@ struct PolicyRow<'a> {
     value: String,
 }
 
-pub(super) fn policies(query: &Query, service: &Service, now_ms: i64) -> Markup {
+pub(super) fn policies(query: &Query, service: &Service, now_ms: i64) -> Html {
     let timeout = (service.timeout_ms > 0).then(|| show::seconds(f64::from(service.timeout_ms) / 1e3));
     let general = [
         ("load balancing", balance(service.balance()).to_owned()),
@@ -50,7 +50,7 @@ fn balance(balance: Balance) -> &'static str {
     }
 }
 
-pub(super) fn ownership(query: &Query, slots: &DescribeSlotsResponse) -> Markup {
+pub(super) fn ownership(query: &Query, slots: &DescribeSlotsResponse) -> Html {
     let summary = ownership::summarize(slots);
     let count = |count: u32, state: State| match count {
         0 => plain("0"),

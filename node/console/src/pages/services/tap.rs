@@ -1,6 +1,6 @@
 //! The latest calls to one service, from all nodes.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use weft_cluster_routing::call_stats::{result_name, tapped_code};
 use weft_proto::v1::{CallResult, CallSummary, TapServiceRequest};
 
@@ -47,7 +47,7 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
     })
 }
 
-fn calls(query: &Query, tapped: &TappedCalls, is_paused: bool) -> Markup {
+fn calls(query: &Query, tapped: &TappedCalls, is_paused: bool) -> Html {
     html! {
         p {
             (show::counted(tapped.total, "call")) " since the tap started. "
@@ -63,7 +63,7 @@ fn calls(query: &Query, tapped: &TappedCalls, is_paused: bool) -> Markup {
     }
 }
 
-fn table(query: &Query, calls: Vec<&CallSummary>) -> Markup {
+fn table(query: &Query, calls: Vec<&CallSummary>) -> Html {
     Table::new("Calls")
         .plain("time (UTC)", |call: &&CallSummary| show::time_of_day(call.at_ms))
         .plain("result", |call| result(call.result()))
@@ -78,7 +78,7 @@ fn table(query: &Query, calls: Vec<&CallSummary>) -> Markup {
         .render_all(query, calls)
 }
 
-fn result(result: CallResult) -> Markup {
+fn result(result: CallResult) -> Html {
     let state = match result {
         CallResult::Success => State::Good,
         CallResult::Failure => State::Bad,

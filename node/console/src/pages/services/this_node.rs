@@ -1,13 +1,13 @@
 //! Call statistics that only the node serving the page has, counted since it started.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::calls;
 use crate::pages::{facts, plain};
 use crate::{measures, plot, show};
 
 /// The latency histogram of all calls, and the errors that Weft itself returned.
-pub(super) fn section(metrics: &str) -> Markup {
+pub(super) fn section(metrics: &str) -> Html {
     let mut total = 0.0;
     let buckets: Vec<(String, f64)> = measures::read(metrics)
         .filter(|measure| measure.name == "weft_calls_head_seconds_bucket")
@@ -37,7 +37,7 @@ pub(super) fn section(metrics: &str) -> Markup {
 }
 
 /// One service's errors by code, and its retries.
-pub(super) fn errors(metrics: &str, namespace: &str, service: &str) -> Markup {
+pub(super) fn errors(metrics: &str, namespace: &str, service: &str) -> Html {
     let calls = calls::read(metrics, namespace).remove(service).unwrap_or_default();
     let errors = calls.errors.iter().map(|(code, count)| (code.as_str(), *count));
     let counts = errors.chain([("Retries", calls.retries)]).filter(|(_, count)| *count > 0.0);
