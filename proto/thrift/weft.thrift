@@ -237,6 +237,13 @@ struct Retention {
   7: optional i64 compact_within_ms,
 }
 
+/** The function that maps an event's key to a partition. */
+enum Partitioner {
+  WEFT = 1,
+  /** The function of Kafka's Java client. */
+  MURMUR2 = 2,
+}
+
 struct Topic {
   1: string name,
   /** Number of partitions: 1 to 1,024. Defaults to 8. */
@@ -251,6 +258,8 @@ struct Topic {
   5: i64 created_ms,
   /** If absent, events are kept forever. */
   6: optional Retention retention,
+  /** createTopic defaults to MURMUR2. In a response, any other value means WEFT. */
+  7: optional Partitioner partitioner,
 }
 
 struct Partition {

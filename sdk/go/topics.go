@@ -35,9 +35,14 @@ func WithRetentionAge(age time.Duration) TopicOption {
 	return func(r *weftv1.CreateTopicRequest) { retentionOf(r).AgeMs = new(uint64(age.Milliseconds())) }
 }
 
-// WithMurmur2Partitioner maps keys to partitions as Kafka's Java client does.
+// WithMurmur2Partitioner maps keys to partitions as Kafka's Java client does. This is the default.
 func WithMurmur2Partitioner() TopicOption {
 	return func(r *weftv1.CreateTopicRequest) { r.Partitioner = weftv1.Partitioner_PARTITIONER_MURMUR2 }
+}
+
+// WithWeftPartitioner maps keys to partitions with the jump consistent hash of XXH3-64.
+func WithWeftPartitioner() TopicOption {
+	return func(r *weftv1.CreateTopicRequest) { r.Partitioner = weftv1.Partitioner_PARTITIONER_WEFT }
 }
 
 func retentionOf(request *weftv1.CreateTopicRequest) *weftv1.Retention {

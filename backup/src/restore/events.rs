@@ -10,7 +10,7 @@ use futures::StreamExt;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 use weft_batch::{Batch, BatchError};
-use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Producer, StartAt, TopicDescription};
+use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Partitioner, Producer, StartAt, TopicDescription};
 
 use super::chunks::read_retained;
 use super::plan::TopicRestore;
@@ -40,11 +40,13 @@ pub(super) async fn copy(
 ) -> Result<CopyStats, Error> {
     let settings = &target.settings;
     let topics = target.client.topics();
+    // In a backup, 0 means WEFT, but in a request it selects the default.
+    let partitioner = if settings.partitioner == 0 { Partitioner::Weft as i32 } else { settings.partitioner };
     let request = CreateTopicRequest {
         name: target.name.clone(),
         partitions: settings.partitions,
         event_bytes_max: settings.event_bytes_max,
-        partitioner: settings.partitioner,
+        partitioner,
         ..CreateTopicRequest::default()
     };
     let create = || topics.create_from(request.clone());

@@ -29,7 +29,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 dedup_window_ms: dedup_window,
                 retention: Some(retention::from_flags(retention))
                     .filter(|retention| *retention != Retention::default()),
-                partitioner: partitioner.value().into(),
+                partitioner: partitioner.map_or(Partitioner::Unspecified, |name| name.value()).into(),
                 ..CreateTopicRequest::default()
             };
             let topic = match client.topics().create_from(request.clone()).await {
@@ -128,7 +128,7 @@ fn window(topic: &Topic) -> String {
 
 /// Describes how an existing topic differs from the requested one.
 fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
-    let CreateTopicRequest { partitions, event_bytes_max, dedup_window_ms, retention, partitioner, .. } = *request;
+    let CreateTopicRequest { partitions, event_bytes_max, dedup_window_ms, retention, .. } = *request;
     let mut requested = Vec::new();
     if topic.partitions != partitions {
         requested.push(plural(partitions, "partition"));
@@ -142,7 +142,12 @@ fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
     if topic.retention != weft_cluster_base::retention::changed(None, retention) {
         requested.push("different retention settings".to_owned());
     }
-    if topic.partitioner != partitioner {
+    let is_different = match request.partitioner() {
+        Partitioner::Unspecified => false,
+        Partitioner::Weft => topic.partitioner() == Partitioner::Murmur2,
+        Partitioner::Murmur2 => topic.partitioner() != Partitioner::Murmur2,
+    };
+    if is_different {
         requested.push("a different partitioner".to_owned());
     }
     if requested.is_empty() {

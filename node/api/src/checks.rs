@@ -15,7 +15,8 @@ use weft_cluster_base::retention;
 use weft_cluster_events::shard::{AWAITED_MS_MAX, RESULT_BYTES_MAX};
 use weft_cluster_registry::registry::{limits, names};
 use weft_proto::v1::{
-    Ack, CreateTopicRequest, Error, ErrorCode, Event, RequestEvent, SettleEventsRequest, Settlement, StartAt,
+    Ack, CreateTopicRequest, Error, ErrorCode, Event, Partitioner, RequestEvent, SettleEventsRequest, Settlement,
+    StartAt,
 };
 
 pub use descriptors::check_descriptors;
@@ -91,7 +92,9 @@ pub fn create_topic(request: CreateTopicRequest) -> Result<CreateTopicRequest, E
     names::check_topic_sizes(partitions, event_bytes_max).map_err(invalid)?;
     names::check_dedup_window(request.dedup_window_ms).map_err(invalid)?;
     retention::check(&request.retention.unwrap_or_default()).map_err(invalid)?;
-    Ok(CreateTopicRequest { namespace, partitions, event_bytes_max, ..request })
+    // In the registry, 0 means WEFT, so the default is stored explicitly.
+    let partitioner = if request.partitioner == 0 { Partitioner::Murmur2 as i32 } else { request.partitioner };
+    Ok(CreateTopicRequest { namespace, partitions, event_bytes_max, partitioner, ..request })
 }
 
 /// Checks that a publish request has 1 to [`PUBLISH_EVENTS_MAX`] events.

@@ -120,6 +120,9 @@ impl std::error::Error for SettingError {}
 pub fn rehearse(registry: &mut State, change: Command) -> Result<(), Error> {
     // Below feature level 4, nodes check these rules before they propose a command.
     registry.check_feature_rules(&change)?;
+    if let Command::ConfigureTopic(configure) = &change {
+        registry.check_compacted_growth(configure)?;
+    }
     let applied = registry.applied().unwrap_or(LogPosition { term: 1, index: 0 });
     let entry = RegistryEntry { log_time_ms: 0, command: Some(command(change)) };
     match registry.apply(LogPosition { index: applied.index + 1, ..applied }, &entry).outcome {

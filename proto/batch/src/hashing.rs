@@ -3,7 +3,7 @@
 use weft_proto::v1::{Event, Partitioner};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The partition of a key under the default partitioner: the jump hash of xxh3_64(key).
+/// The partition of a key under the partitioner `weft`: the jump hash of xxh3_64(key).
 ///
 /// `partitions` must be at least 1.
 pub fn partition_of(key: &[u8], partitions: u32) -> u32 {

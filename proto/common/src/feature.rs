@@ -42,7 +42,7 @@ features! {
     Backups = 3,
     /// Service discovery can keep a service that has no instances.
     DeclaredServices = 3,
-    /// Partitioners other than the default. Older nodes would put keys in other partitions.
+    /// Partitioners other than `weft`. Older nodes would put keys in other partitions.
     Partitioners = 3,
     /// Events with `empty_key`, `null_data` and `raw_headers`. Older nodes would drop these fields.
     ExtendedEvents = 3,

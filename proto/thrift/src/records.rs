@@ -226,7 +226,9 @@ records! {
     "Retention" v1::Retention {
         1 age_ms, 2 partition_bytes, 3 acked, 4 compacted, 5 compact_after_ms, 6 tombstones_ms, 7 compact_within_ms,
     }
-    "Topic" v1::Topic { 1 name, 2 partitions, 3 event_bytes_max, 4 dedup_window_ms, 5 created_ms, 6 retention }
+    "Topic" v1::Topic {
+        1 name, 2 partitions, 3 event_bytes_max, 4 dedup_window_ms, 5 created_ms, 6 retention, 7 partitioner,
+    }
     "Partition" v1::PartitionDescription {
         1 partition, 2 shard, 3 owner, 4 replicas, 5 start_offset, 6 end_offset, 7 bytes, 8 delayed,
     }

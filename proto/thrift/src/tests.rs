@@ -84,13 +84,14 @@ fn enums_have_the_numbers_of_weft_v1() {
         E::try_from(number).ok().map(|value| name(&value))
     }
     let file = idl();
-    let of_v1: [(&str, &str, fn(i32) -> Option<&'static str>); 11] = [
+    let of_v1: [(&str, &str, fn(i32) -> Option<&'static str>); 12] = [
         ("ErrorCode", "ERROR_CODE", |number| name(number, v1::ErrorCode::as_str_name)),
         ("Retry", "RETRY", |number| name(number, v1::Retry::as_str_name)),
         ("Ack", "ACK", |number| name(number, v1::Ack::as_str_name)),
         ("HandledAs", "HANDLED_AS", |number| name(number, v1::HandledAs::as_str_name)),
         ("StartAt", "START_AT", |number| name(number, v1::StartAt::as_str_name)),
         ("GroupOrder", "GROUP_ORDER", |number| name(number, v1::GroupOrder::as_str_name)),
+        ("Partitioner", "PARTITIONER", |number| name(number, v1::Partitioner::as_str_name)),
         ("CatchUp", "CATCH_UP", |number| name(number, v1::CatchUp::as_str_name)),
         ("CallState", "CALL_STATE", |number| name(number, v1::CallState::as_str_name)),
         ("TicketState", "TICKET_STATE", |number| name(number, v1::TicketState::as_str_name)),

@@ -76,7 +76,7 @@ def test_names_an_unknown_option():
 
 
 @pytest.mark.parametrize(("key", "partitions"), [(b"N14228", [0, 1, 1, 1, 397]), (b"NA", [0, 1, 6, 29, 727])])
-def test_default_partitioner_vectors(key, partitions):
+def test_weft_partitioner_vectors(key, partitions):
     topics = [events_pb2.Topic(partitions=count) for count in (1, 2, 8, 64, 1024)]
     assert [Partitioner(topic, 0).partition(key) for topic in topics] == partitions
 

@@ -112,7 +112,7 @@ impl Topics {
     /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
     /// use weft_sdk::{CreateTopicRequest, Partitioner};
     ///
-    /// let partitioner = Partitioner::Murmur2.into();
+    /// let partitioner = Partitioner::Weft.into();
     /// client.topics().create_from(CreateTopicRequest { name: "orders".into(), partitioner, ..Default::default() }).await?;
     /// # Ok(())
     /// # }

@@ -5,7 +5,7 @@ import { type CallOptions, unary } from "./connection/requests.js";
 import { checkInteger, choose, type ErrorCode, invalidArgument, WeftError } from "./errors.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
 
-const PARTITIONERS = { weft: pb.Partitioner.UNSPECIFIED, murmur2: pb.Partitioner.MURMUR2 };
+const PARTITIONERS = { weft: pb.Partitioner.WEFT, murmur2: pb.Partitioner.MURMUR2 };
 const LIMITS = ["maxConcurrent", "rateLimit", "ratePeriodMs", "fairHeader"] as const;
 
 /** Options of {@link TopicAdmin.create}. */
@@ -18,7 +18,7 @@ export interface TopicOptions extends CallOptions {
     eventBytesMax?: number;
     /** How long event IDs are remembered for deduplication, in milliseconds. Defaults to 0, which disables it. */
     dedupWindowMs?: number;
-    /** Defaults to `weft`. With `murmur2`, keys map to partitions as in Kafka. */
+    /** Defaults to `murmur2`, which maps keys to partitions as Kafka does. */
     partitioner?: "weft" | "murmur2";
     /** By default, events are kept forever. */
     retention?: Partial<Omit<pb.Retention, "$typeName" | "$unknown">>;
@@ -59,7 +59,7 @@ export class TopicAdmin {
             partitions,
             eventBytesMax,
             dedupWindowMs,
-            partitioner: choose("partitioner", options.partitioner ?? "weft", PARTITIONERS),
+            partitioner: choose("partitioner", options.partitioner ?? "murmur2", PARTITIONERS),
             retention: compacted ? { ...options.retention, compacted } : options.retention,
         };
         const callOptions = { ...options, idempotent: ifNotExists };

@@ -94,7 +94,7 @@ impl Layout {
 
 fn key_of(partition: u32) -> Result<Bytes> {
     let mut keys = (10_000..100_000).map(|number| format!("key-{number}"));
-    let key = keys.find(|key| partition_with(Partitioner::Weft, key.as_bytes(), TOPIC_PARTITIONS) == partition);
+    let key = keys.find(|key| partition_with(Partitioner::Murmur2, key.as_bytes(), TOPIC_PARTITIONS) == partition);
     Ok(key.context("no key has the partition")?.into())
 }
 

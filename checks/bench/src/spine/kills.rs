@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use weft_batch::hashing::partition_with;
 use weft_e2e::cluster::Cluster;
-use weft_sdk::{Ack, Client};
+use weft_sdk::{Ack, Client, Partitioner};
 
 use crate::events::{Events, KEYS, PARTITIONS, topic};
 use crate::figure::{Figure, micros};
@@ -35,7 +36,7 @@ pub(crate) async fn kills_at(cluster: &mut Cluster, topic: &str, partitions: u32
         let others = (1..servers.len()).map(|step| servers[(victim + step) % servers.len()].clone());
         let client = Client::builder().servers(others).timeout(CATCH_UP_MAX).connect().await?;
         let of_partition =
-            |number: &u64| weft_batch::hashing::partition_of(&events.make(*number).key, partitions) == partition;
+            |number: &u64| partition_with(Partitioner::Murmur2, &events.make(*number).key, partitions) == partition;
         let number = (0..KEYS).find(of_partition).context("a key of the partition")?;
         waits_for("a receipt before a kill");
         publish(&client, topic, &events, number).await.context("before the kill")?;

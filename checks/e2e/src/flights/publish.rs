@@ -118,7 +118,7 @@ pub(super) async fn publish(
         event.id = row.number.to_string();
         let sent = Instant::now();
         let pending = producer.send(event).await.with_context(|| format!("send row {}", row.number))?;
-        let partition = weft_batch::hashing::partition_of(&row.key, partitions);
+        let partition = weft_batch::hashing::partition_with(weft_sdk::Partitioner::Murmur2, &row.key, partitions);
         queues[partition as usize].send((sent, pending)).await.context("a collector runs")?;
     }
     drop(queues);

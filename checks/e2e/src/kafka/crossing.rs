@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use tokio::time::timeout;
-use weft_sdk::{Ack, Client, Event, StartAt, event, tombstone};
+use weft_sdk::{Ack, Client, CreateTopicRequest, Event, Partitioner, StartAt, event, tombstone};
 
 use super::endpoint::{Endpoint, Record};
 use super::jobs::{TIMEOUT, eventually};
@@ -145,7 +145,10 @@ async fn one_partition_per_key(kafka: &Endpoint<'_>, weft: &Client, fault: Optio
     const TOPIC: &str = "crossing.keys";
     const PARTITIONS: u32 = 7;
     if fault == Some(Break::Partitioner) {
-        weft.topics().create(TOPIC, PARTITIONS).await?;
+        let partitioner = Partitioner::Weft.into();
+        let request =
+            CreateTopicRequest { name: TOPIC.into(), partitions: PARTITIONS, partitioner, ..Default::default() };
+        weft.topics().create_from(request).await?;
     } else {
         create_topic(kafka, weft, TOPIC, PARTITIONS, &[]).await?;
     }

@@ -153,7 +153,8 @@ pub(super) async fn added_partitions(suite: &Suite, client: &DriverClient<'_>) -
         let events: Vec<Value> = keys.iter().map(|key| event(key, key)).collect();
         let receipts = client.publish(topic, &events).await?;
         events.iter().zip(&receipts).try_for_each(|(event, receipt)| log.add(event, receipt))?;
-        let expected = keys.iter().map(|key| u64::from(partition_with(Partitioner::Weft, key.as_bytes(), partitions)));
+        let expected =
+            keys.iter().map(|key| u64::from(partition_with(Partitioner::Murmur2, key.as_bytes(), partitions)));
         Ok(receipts.iter().map(|receipt| position(receipt).0).eq(expected))
     };
     publish(1).await?;

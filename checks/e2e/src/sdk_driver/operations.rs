@@ -17,7 +17,7 @@ pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Resul
     let topic = &command.topic;
     match command.op.as_str() {
         "create_topic" => {
-            let partitioner = if command.partitioner == "murmur2" { Partitioner::Murmur2 } else { Partitioner::Weft };
+            let partitioner = if command.partitioner == "weft" { Partitioner::Weft } else { Partitioner::Murmur2 };
             let request = CreateTopicRequest {
                 name: command.topic,
                 partitions: command.partitions,

@@ -28,9 +28,9 @@ pub enum Topic {
         /// time. 0s disables deduplication.
         #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_ms)]
         dedup_window: u32,
-        /// Function that maps keys to partitions; murmur2 is Kafka's. Cannot be changed later.
-        #[arg(long, value_enum, default_value_t = PartitionerName::Weft)]
-        partitioner: PartitionerName,
+        /// Function that maps keys to partitions; the default, murmur2, is Kafka's. Cannot be changed later.
+        #[arg(long, value_enum)]
+        partitioner: Option<PartitionerName>,
         #[command(flatten)]
         retention: RetentionFlags,
     },
@@ -210,10 +210,10 @@ pub enum PartitionerName {
 }
 
 impl PartitionerName {
-    /// Returns the value that the API reports for a topic with this partitioner.
+    /// Returns the value that requests this partitioner.
     pub fn value(self) -> weft_sdk::Partitioner {
         match self {
-            PartitionerName::Weft => weft_sdk::Partitioner::Unspecified,
+            PartitionerName::Weft => weft_sdk::Partitioner::Weft,
             PartitionerName::Murmur2 => weft_sdk::Partitioner::Murmur2,
         }
     }

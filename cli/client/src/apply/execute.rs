@@ -24,6 +24,8 @@ async fn send(client: &Client, plan: &Plan, command: Command) -> Result<(), Fail
     let topic_name = |id: u32| plan.topic_names.get(&id).map_or("", String::as_str);
     match command {
         Command::CreateTopic(create) => {
+            // In the registry, 0 means WEFT, but in a request it selects the default.
+            let partitioner = if create.partitioner == 0 { v1::Partitioner::Weft as i32 } else { create.partitioner };
             let request = v1::CreateTopicRequest {
                 name: create.name,
                 namespace: create.namespace,
@@ -31,7 +33,7 @@ async fn send(client: &Client, plan: &Plan, command: Command) -> Result<(), Fail
                 event_bytes_max: create.event_bytes_max,
                 dedup_window_ms: create.dedup_window_ms,
                 retention: create.retention,
-                partitioner: create.partitioner,
+                partitioner,
                 kafka_settings: create.kafka_settings,
             };
             client.topics().create_from(request).await?;

@@ -311,6 +311,16 @@ fn mutated_files_never_panic() {
 }
 
 #[test]
+fn the_default_partitioner_applies_only_to_new_topics() {
+    let file = "[[topics]]\nname = 'a'";
+    assert_eq!(Cluster::with(file).registry.topic("", "a").unwrap().partitioner(), weft_sdk::Partitioner::Murmur2);
+
+    let mut cluster = Cluster::with("[[topics]]\nname = 'a'\npartitioner = 'weft'");
+    assert_eq!(cluster.apply(file), Ok(String::new()));
+    assert_eq!(Cluster::with(&cluster.export("default")).registry.topic("", "a").unwrap().partitioner, 0);
+}
+
+#[test]
 fn a_partitioner_and_raw_headers_survive_an_export() {
     let cluster = Cluster::with(
         "[[topics]]\nname = 'a'\npartitioner = 'murmur2'\n[[schedules]]\nname = 's'\ntopic = 'a'\nevery = '1h'\n\

@@ -13,6 +13,8 @@ use weft_proto::v1::{Error, Partitioner, Retention};
 
 use super::resource::{PlanContext, Resource, invalid};
 
+const PARTITIONER_DEFAULT: i32 = Partitioner::Murmur2 as i32;
+/// The values are those that the registry stores.
 const PARTITIONERS: Choice =
     Choice(&[("weft", Partitioner::Unspecified as i32), ("murmur2", Partitioner::Murmur2 as i32)]);
 
@@ -72,7 +74,7 @@ impl TopicEntry {
         TopicEntry {
             name: record.name.clone(),
             partitions: Some(record.partitions),
-            partitioner: Some(record.partitioner).filter(|partitioner| *partitioner != 0),
+            partitioner: Some(record.partitioner).filter(|partitioner| *partitioner != PARTITIONER_DEFAULT),
             event_bytes_max: Some(record.event_bytes_max).filter(|bytes| *bytes != EVENT_BYTES_DEFAULT),
             dedup_window_ms: record.dedup_window_ms,
             retention: RetentionEntry {
@@ -124,7 +126,7 @@ impl Resource for TopicEntry {
                 event_bytes_max: self.event_bytes_max.unwrap_or(EVENT_BYTES_DEFAULT),
                 dedup_window_ms: self.dedup_window_ms,
                 retention: retention::changed(None, Some(self.retention())),
-                partitioner: self.partitioner.unwrap_or_default(),
+                partitioner: self.partitioner.unwrap_or(PARTITIONER_DEFAULT),
                 kafka_settings: self.kafka_settings.clone().unwrap_or_default(),
                 ..CreateTopic::default()
             })]);

@@ -6,7 +6,7 @@
 use weft_cluster_base::Feature;
 use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, GroupRecord, TopicRecord};
+use weft_proto::internal::v1::{ConfigureGroup, ConfigureTopic, CreateGroup, GroupRecord, TopicRecord};
 use weft_proto::v1::{Error, Partitioner, Retention, Schedule};
 
 use super::apply::failed_precondition;
@@ -120,6 +120,24 @@ impl State {
         }
     }
 
+    /// Checks that a change combines compaction and added partitions only in a topic that has Kafka's `cleanup.policy`.
+    ///
+    /// Call this before proposing the change. Replicas accept the combination for every murmur2 topic, and nodes of all releases
+    /// must apply an entry with the same result.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION`.
+    pub fn check_compacted_growth(&self, change: &ConfigureTopic) -> Result<(), Error> {
+        let Some(before) = self.topic(&change.namespace, &change.name) else { return Ok(()) };
+        let mut after = configured(before, change);
+        if change.restored || !is_compacted(after.retention) || after.kafka_settings.contains_key("cleanup.policy") {
+            return Ok(());
+        }
+        // The rules have no exemption for this partitioner.
+        after.set_partitioner(Partitioner::Weft);
+        self.check_added_settings(before, &after)
+    }
+
     /// Checks the features that a change adds against those that the topic has afterwards.
     fn check_added_settings(&self, before: &TopicRecord, after: &TopicRecord) -> Result<(), Error> {
         if after.partitions > before.partitions {
@@ -158,7 +176,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns whether a topic can be compacted and gain partitions. As in Kafka, a key then keeps a value in each of its partitions.
+    /// Returns whether replicas let a topic be compacted and gain partitions. As in Kafka, a key then keeps a value in each of its
+    /// partitions. See also [`State::check_compacted_growth`].
     pub fn compacts_like_kafka(&self, topic: &TopicRecord) -> bool {
         topic.partitioner() == Partitioner::Murmur2 && self.supports(Feature::CompactedGrowth)
     }

@@ -20,7 +20,7 @@ pub fn command(mut command: Command) -> RegistryCommand {
     if let Command::CreateTopic(create) = &mut command
         && create.partitioner() == Partitioner::Weft
     {
-        // Naming the default must not require a higher level.
+        // The registry stores WEFT as 0.
         create.set_partitioner(Partitioner::Unspecified);
     }
     let mut level = level_of(&command);

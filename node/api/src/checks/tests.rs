@@ -50,6 +50,15 @@ fn events_are_checked_against_each_limit() {
 }
 
 #[test]
+fn a_new_topic_gets_murmur2_unless_it_names_a_partitioner() {
+    use weft_proto::v1::Partitioner::{Murmur2, Unspecified, Weft};
+    for (requested, expected) in [(Unspecified, Murmur2), (Weft, Weft), (Murmur2, Murmur2)] {
+        let request = CreateTopicRequest { name: "orders".into(), partitioner: requested.into(), ..Default::default() };
+        assert_eq!(create_topic(request).expect("valid").partitioner(), expected);
+    }
+}
+
+#[test]
 fn a_new_topic_gets_the_defaults_and_the_rules() {
     let create = |name: &str, partitions, event_bytes_max, namespace: &str| {
         let name = name.into();

@@ -216,6 +216,9 @@ impl MetadataStore {
 
     async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
         self.check_change(caller, &command).await?;
+        if let Command::ConfigureTopic(change) = &command {
+            self.newest().await.check_compacted_growth(change)?;
+        }
         let command = registry::command(command);
         let RegistryOutcome { index, outcome } = self.registry.propose(caller, command, CHANGE_TIMEOUT).await?;
         let seen = |view: &Arc<ClusterView>| view.registry.applied().is_some_and(|applied| applied.index >= index);

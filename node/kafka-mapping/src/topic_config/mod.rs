@@ -192,6 +192,12 @@ impl TopicConfig {
 
         let stored = &topic.kafka_settings;
         let mut kafka_settings = self.storable_settings();
+        // A stored policy lets a compacted topic gain partitions, so a policy that only reflects Weft's retention is not stored.
+        let has_limit = new.age_ms() > 0 || new.partition_bytes() > 0;
+        let is_implied = old.compacted() && new.compacted() && self.has_policy("delete") == has_limit;
+        if is_implied && !stored.contains_key(CLEANUP_POLICY) {
+            kafka_settings.remove(CLEANUP_POLICY);
+        }
         let removed_kafka_settings =
             stored.keys().filter(|name| !kafka_settings.contains_key(*name)).cloned().collect();
         kafka_settings.retain(|name, value| stored.get(name) != Some(&*value));

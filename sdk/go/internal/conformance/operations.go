@@ -84,8 +84,11 @@ func createTopic(ctx context.Context, client *weft.Client, cmd *command) error {
 	if cmd.Compacted {
 		options = append(options, weft.WithCompaction())
 	}
-	if cmd.Partitioner == "murmur2" {
+	switch cmd.Partitioner {
+	case "murmur2":
 		options = append(options, weft.WithMurmur2Partitioner())
+	case "weft":
+		options = append(options, weft.WithWeftPartitioner())
 	}
 	_, err := client.CreateTopic(ctx, cmd.Topic, options...)
 	return err

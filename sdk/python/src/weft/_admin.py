@@ -9,7 +9,7 @@ from ._consumer import START_POSITIONS
 from ._errors import ErrorCode, WeftError
 from .v1 import events_pb2
 
-_PARTITIONERS = {"weft": events_pb2.PARTITIONER_UNSPECIFIED, "murmur2": events_pb2.PARTITIONER_MURMUR2}
+_PARTITIONERS = {"weft": events_pb2.PARTITIONER_WEFT, "murmur2": events_pb2.PARTITIONER_MURMUR2}
 _LIMITS = ("max_concurrent", "rate_limit", "rate_period_ms", "fair_header")
 
 
@@ -46,7 +46,7 @@ class TopicAdmin:
         retention_bytes: int = 0,
         event_bytes_max: int = 1 << 20,
         dedup_window: float = 0,
-        partitioner: Literal["weft", "murmur2"] = "weft",
+        partitioner: Literal["weft", "murmur2"] = "murmur2",
         exist_ok: bool = False,
         timeout: float | None = None,
     ) -> events_pb2.Topic:

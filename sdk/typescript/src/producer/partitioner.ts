@@ -5,7 +5,7 @@ export type PartitionFunction = (key: Uint8Array, partitions: number) => number;
 
 let hasher: Promise<IHasher> | undefined;
 
-/** Loads the default partitioner: the jump consistent hash of XXH3-64. */
+/** Loads the partitioner `weft`: the jump consistent hash of XXH3-64. */
 export async function loadWeftPartitioner(): Promise<PartitionFunction> {
     const xxh3 = await (hasher ??= createXXHash3());
     const digest = new Uint8Array(8);

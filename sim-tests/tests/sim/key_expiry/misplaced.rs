@@ -3,10 +3,10 @@
 use anyhow::ensure;
 use bytes::BytesMut;
 use tokio::time::{sleep, timeout};
-use weft_batch::hashing::partition_of;
+use weft_batch::hashing::partition_with;
 use weft_kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use weft_kafka_wire::records::BatchWriter;
-use weft_sdk::{ErrorCode, Retention};
+use weft_sdk::{ErrorCode, Partitioner, Retention};
 use weft_sim::plan::Plan;
 use weft_sim::workload::Phase;
 
@@ -28,7 +28,7 @@ async fn produce(key: &str, value: Option<&str>, shift: u32) -> anyhow::Result<(
     let mut writer = BatchWriter::new(&mut batch, 0);
     writer.push(1, Some(key.as_bytes()), value.map(str::as_bytes), &[]);
     writer.finish(None);
-    let index = ((partition_of(key.as_bytes(), PARTITIONS) + shift) % PARTITIONS) as i32;
+    let index = ((partition_with(Partitioner::Murmur2, key.as_bytes(), PARTITIONS) + shift) % PARTITIONS) as i32;
     let partition_data = vec![PartitionProduceData { index, records: Some(batch.freeze()) }];
     let topic_data = vec![TopicProduceData { name: TOPIC.into(), partition_data, ..Default::default() }];
     let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 5_000, topic_data };

@@ -87,6 +87,23 @@ fn each_pair_is_accepted_or_rejected_in_both_orders() {
 }
 
 #[test]
+fn only_kafkas_cleanup_policy_lets_a_compacted_topic_gain_partitions() {
+    use TopicFeature::{AddedPartitions, Compaction};
+    for (first, second) in [(Compaction, AddedPartitions), (AddedPartitions, Compaction)] {
+        let mut log = cluster(7, Feature::CompactedGrowth.level());
+        let Command::CreateTopic(topic) = create("t", 1) else { unreachable!() };
+        log.ok(Command::CreateTopic(CreateTopic { partitioner: Partitioner::Murmur2.into(), ..topic }));
+        log.ok(add(first, false));
+
+        let Command::ConfigureTopic(mut change) = add(second, false) else { unreachable!() };
+        assert_eq!(log.state.check_compacted_growth(&change).unwrap_err().code(), ErrorCode::FailedPrecondition);
+        assert!(log.state.check_compacted_growth(&ConfigureTopic { restored: true, ..change.clone() }).is_ok());
+        change.kafka_settings.insert("cleanup.policy".into(), "compact".into());
+        assert!(log.state.check_compacted_growth(&change).is_ok());
+    }
+}
+
+#[test]
 fn a_compacted_kafka_topic_either_gains_partitions_or_serves_key_lookups() {
     use TopicFeature::{AddedPartitions, Compaction, KeyLookups};
     let with = |level, partitioner: Partitioner, features: &[TopicFeature]| {

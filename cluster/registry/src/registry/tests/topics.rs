@@ -112,7 +112,7 @@ fn partitioned(name: &str, partitioner: i32) -> Command {
 }
 
 #[test]
-fn only_a_partitioner_other_than_the_default_requires_level_3() {
+fn only_murmur2_requires_level_3() {
     use weft_proto::v1::Partitioner;
     let mut log = Log::bootstrapped();
     assert_eq!(crate::registry::command(partitioned("t", Partitioner::Weft.into())).level, 1);

@@ -43,6 +43,9 @@ impl TopicAdmin {
         authorized.inspect_err(|failure| self.store.audit_denial(caller, "validate a topic", failure))?;
 
         let mut copy = State::clone(&*self.store.read().await?);
+        if let Command::ConfigureTopic(change) = &command {
+            copy.check_compacted_growth(change)?;
+        }
         let applied = copy.applied().unwrap_or(LogPosition { term: 0, index: 0 });
         let entry = RegistryEntry { log_time_ms: 0, command: Some(registry::command(command)) };
         match copy.apply(LogPosition { index: applied.index + 1, ..applied }, &entry).outcome {

@@ -132,6 +132,12 @@ struct TestFrontend {
 async fn open() -> TestFrontend {
     let owners = Arc::new(FakeOwners { silent: Mutex::new(2), behind: Mutex::default() });
     let registry = FakeRegistry::bootstrapped();
+    // The default partitioner requires feature level 3.
+    for id in 1..=3 {
+        let node = Some(NodeRecord { generation: 2, level_max: 3, ..record(id) });
+        registry.run(Command::RegisterNode(RegisterNode { node }));
+    }
+    registry.run(Command::SetFeatureLevel(SetFeatureLevel { level: 3 }));
     let topics = TopicsService::new(backend::TopicAdmin::new(registry.store(), owners.clone()));
     TestFrontend { registry, owners, client: TopicsClient::new(connect(topics.service()).await) }
 }
@@ -235,11 +241,6 @@ async fn topics_are_created_listed_described_and_deleted() {
 #[tokio::test]
 async fn raising_event_size_limit_waits_for_shard_leaders() {
     let mut frontend = open().await;
-    for id in 1..=3 {
-        let node = Some(NodeRecord { generation: 2, level_max: 2, ..record(id) });
-        frontend.registry.run(Command::RegisterNode(RegisterNode { node }));
-    }
-    frontend.registry.run(Command::SetFeatureLevel(SetFeatureLevel { level: 2 }));
     *frontend.owners.silent.lock() = 0;
     frontend.create("orders", 1).await.expect("created");
     *frontend.owners.behind.lock() = 2;

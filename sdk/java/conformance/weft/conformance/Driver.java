@@ -272,8 +272,8 @@ public final class Driver {
     if (command.flag("compacted")) {
       request.getRetentionBuilder().setCompacted(true);
     }
-    if (command.text("partitioner").equals("murmur2")) {
-      request.setPartitioner(Partitioner.PARTITIONER_MURMUR2);
+    if (command.text("partitioner").equals("weft")) {
+      request.setPartitioner(Partitioner.PARTITIONER_WEFT);
     }
   }
 
