@@ -41,7 +41,8 @@ impl PeerLink {
         roots.add(CertificateDer::from_pem_file(node.sandbox.path("ca/ca.pem"))?)?;
         let certificate = CertificateDer::from_pem_file(node.sandbox.path(&format!("ca/{name}.pem")))?;
         let key = PrivateKeyDer::from_pem_file(node.sandbox.path(&format!("ca/{name}.key")))?;
-        let mut tls = rustls::ClientConfig::builder_with_protocol_versions(&[&rustls::version::TLS13])
+        let mut tls = rustls::ClientConfig::builder_with_provider(weft_e2e::crypto::provider())
+            .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate], key)?;
         tls.alpn_protocols = vec![ALPN.to_vec()];

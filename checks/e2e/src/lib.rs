@@ -4,6 +4,7 @@
 
 pub mod cluster;
 pub mod counter_store;
+pub mod crypto;
 pub mod exposition;
 pub mod machine;
 pub mod metrics;

@@ -95,7 +95,7 @@ impl Output {
     /// Prints `rows` as a table under the headings in `columns`.
     pub fn table(&mut self, columns: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
         let mut table = Table::new();
-        table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+        table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
         table.set_header(columns.iter().map(|name| name.to_uppercase()));
         table.add_rows(rows.iter().map(|row| row.iter().map(|cell| terminal::cell(cell))));
         for column in table.column_iter_mut() {

@@ -211,6 +211,7 @@ impl ClientListener {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "it is moved once per tunnel")]
     async fn admit_tunnel(&self, request: &TunnelRequest, peer: &Peer) -> Result<AdmittedTunnel, Refusal> {
         let listener = &self.inner;
         let anonymous = |error| Refusal { error, caller: Caller::anonymous().at(peer.remote) };

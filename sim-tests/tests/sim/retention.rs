@@ -34,7 +34,7 @@ type ConsumedPositions = Arc<Mutex<BTreeSet<LogPosition>>>;
 
 /// Handles events one at a time, through any node that is up.
 async fn consume(shared: WorkloadContext, seen: ConsumedPositions) {
-    for turn in 0.. {
+    for turn in 0..=usize::MAX {
         let client = shared.connect_with_retry(turn).await;
         if let Ok(mut consumer) = client.subscriber(TOPIC).credit(4).group(GROUP).await {
             while let Ok(delivery) = consumer.next().await {

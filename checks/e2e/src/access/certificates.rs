@@ -69,8 +69,9 @@ struct TlsClients {
 }
 
 impl TlsClients {
-    fn builder(&self) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
-        ClientConfig::builder().with_root_certificates(self.roots.clone())
+    fn builder(&self) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>> {
+        let builder = ClientConfig::builder_with_provider(weft_e2e::crypto::provider());
+        Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(self.roots.clone()))
     }
 
     /// Returns a certificate from the CA in `directory`, valid from `from_s` to `until_s` seconds after `now_s`.
@@ -84,7 +85,7 @@ impl TlsClients {
         params.subject_alt_names = vec![SanType::URI(name.try_into()?)];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let chain = vec![params.signed_by(&key, &issuer)?.der().clone()];
-        let config = self.builder().with_client_auth_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
+        let config = self.builder()?.with_client_auth_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
         Ok(Credential::Certificate(Arc::new(config)))
     }
 }
@@ -120,7 +121,7 @@ pub(super) async fn check(
 
     use AlertDescription::{CertificateExpired, CertificateRequired, DecryptError};
     for (heading, shown, expected) in [
-        ("none", Credential::Certificate(Arc::new(clients.builder().with_no_client_auth())), CertificateRequired),
+        ("none", Credential::Certificate(Arc::new(clients.builder()?.with_no_client_auth())), CertificateRequired),
         ("expired", clients.certificate(&own, HOLDER, (-2 * HOUR_S, -HOUR_S))?, CertificateExpired),
         ("not valid yet", clients.certificate(&own, HOLDER, (HOUR_S, 2 * HOUR_S))?, CertificateExpired),
         // The foreign CA has the same name as the trusted one, so the signature check is what fails.

@@ -99,10 +99,11 @@ pub(super) async fn client_certificate(
     probe: Probe,
 ) -> Result<()> {
     let file = |name: &str| format!("{directory}/{name}");
+    let provider = weft_e2e::crypto::provider();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(file("ca.pem"))?)?;
-    let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).build()?;
-    let config = ServerConfig::builder();
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
+    let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let chain = vec![CertificateDer::from_pem_file(file("ports.pem"))?];
     let key = PrivateKeyDer::from_pem_file(file("ports.key"))?;
     let acceptor =

@@ -46,7 +46,8 @@ impl MockApi {
         std::fs::write(account.join("token"), "mock")?;
         std::fs::write(account.join("namespace"), "bus")?;
         let chain = vec![CertificateDer::from_pem_file(account.join("api.pem"))?];
-        let tls = rustls::ServerConfig::builder()
+        let tls = rustls::ServerConfig::builder_with_provider(weft_e2e::crypto::provider())
+            .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, PrivateKeyDer::from_pem_file(account.join("api.key"))?)?;
         let tls = TlsAcceptor::from(Arc::new(tls));

@@ -34,7 +34,9 @@ impl Api {
     pub(super) fn new(address: SocketAddr, ca: &Path, token: &str) -> Result<Api> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(ca).context("read the API server's CA")?)?;
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let provider = weft_e2e::crypto::provider();
+        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let config = config.with_root_certificates(roots).with_no_client_auth();
         Ok(Api { address, tls: TlsConnector::from(Arc::new(config)), token: token.into(), idle: Arc::default() })
     }
 

@@ -100,7 +100,8 @@ pub(super) async fn wrong_certificate(suite: &Suite, admin: &DriverClient<'_>) -
 
 async fn serve_wrong_certificate(suite: &Suite, listener: &TcpListener) -> Result<()> {
     let (certificate, key) = issue(suite, "other.test", Duration::from_secs(3_600))?;
-    let mut config = ServerConfig::builder()
+    let mut config = ServerConfig::builder_with_provider(weft_e2e::crypto::provider())
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
     config.alpn_protocols = vec![b"h2".to_vec()];

@@ -26,8 +26,8 @@ pub(crate) fn documents(text: &str) -> Result<Vec<Value>> {
     let mut documents = Vec::new();
     loop {
         match reader.next()? {
-            Event::StreamEnd => return Ok(documents),
-            Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd => {}
+            Event::StreamEnd { .. } => return Ok(documents),
+            Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {}
             event => documents.extend(Some(reader.value(event, 0)?).filter(|document| !document.is_null())),
         }
     }
@@ -53,15 +53,17 @@ impl<'a> YamlReader<'a> {
         let anchor = event.anchor_id();
         let is_copied = anchor.is_some() || event.is_alias();
         let value = match event {
-            Event::Scalar(text, style, _, tag) => match tag.as_ref().map(|tag| tag.core_suffix()) {
-                None if style == ScalarStyle::Plain => plain_scalar(&text),
+            Event::Scalar { value: text, style, tag, .. } => match tag.as_ref().map(|tag| tag.core_suffix()) {
+                None if matches!(style, ScalarStyle::Plain { .. }) => plain_scalar(&text),
                 None | Some(Some("str")) => text.into(),
                 Some(Some(_)) => plain_scalar(&text),
                 Some(None) => bail!("line {line} has an unsupported tag; quote values that begin with !"),
             },
-            Event::SequenceStart(..) => self.sequence(depth + 1)?.into(),
-            Event::MappingStart(..) => self.mapping(depth + 1)?.into(),
-            Event::Alias(anchor) if self.anchors.contains_key(&anchor) => self.anchors[&anchor].clone(),
+            Event::SequenceStart { .. } => self.sequence(depth + 1)?.into(),
+            Event::MappingStart { .. } => self.mapping(depth + 1)?.into(),
+            Event::Alias { anchor_id: anchor, .. } if self.anchors.contains_key(&anchor) => {
+                self.anchors[&anchor].clone()
+            }
             _ => bail!("line {line} refers to an anchor that is not complete"),
         };
 
@@ -80,7 +82,7 @@ impl<'a> YamlReader<'a> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                Event::SequenceEnd => return Ok(items),
+                Event::SequenceEnd { .. } => return Ok(items),
                 event => items.push(self.value(event, depth)?),
             }
         }
@@ -91,11 +93,11 @@ impl<'a> YamlReader<'a> {
         let mut entries = Map::new();
         loop {
             let event = self.next()?;
-            if matches!(event, Event::MappingEnd) {
+            if matches!(event, Event::MappingEnd { .. }) {
                 return Ok(entries);
             }
             let line = self.line;
-            let is_merge = event.scalar() == Some(("<<", ScalarStyle::Plain));
+            let is_merge = matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. })));
             let key = match self.value(event, depth)? {
                 Value::String(key) => key,
                 key @ (Value::Bool(_) | Value::Number(_)) => key.to_string(),

@@ -1,7 +1,5 @@
 //! Validation time is bounded for every schema and event.
 
-use proptest::prelude::*;
-
 use super::*;
 
 /// A schema of definitions, whose root is `a`.

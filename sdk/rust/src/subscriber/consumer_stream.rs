@@ -93,7 +93,7 @@ struct Stream {
 }
 
 impl ConsumerStream {
-    #[expect(clippy::result_large_err, reason = "the success is larger, and connecting is rare")]
+    #[expect(clippy::result_large_err, reason = "it is moved once per connection")]
     async fn connect(&mut self) -> Result<(Connection, Stream), (Error, Option<Connection>)> {
         let connection = self.client.connection(Instant::now() + SEARCH_TICK).await.map_err(|error| (error, None))?;
         match self.join(&connection).await {

@@ -91,7 +91,7 @@ async fn alternate(workload: Rc<KafkaWorkload>, number: u32) {
     let mut classic = GroupConsumer::new(&workload, number);
     classic.is_mixed = true;
     let mut server_assigned = ServerAssignedConsumer::new(&workload, number);
-    for process in 0_u32.. {
+    for process in 0..=u32::MAX {
         classic.run_process().await;
         server_assigned.run_process(process).await;
     }

@@ -48,7 +48,7 @@ impl ServerAssignedConsumer {
 
     /// Consumes until the future is dropped.
     pub(super) async fn run(mut self) {
-        for process in 0_u32.. {
+        for process in 0..=u32::MAX {
             self.run_process(process).await;
         }
     }

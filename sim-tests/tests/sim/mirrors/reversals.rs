@@ -277,7 +277,7 @@ async fn switch_with_live_clients(mut sites: Sites, has_faults: bool) -> turmoil
     let sent = RefCell::new(Vec::new());
 
     let produce = async {
-        for number in 0.. {
+        for number in 0..=u32::MAX {
             sent.borrow_mut().push(number.to_string());
             producer.push(weft_sdk::event("k", number.to_string())).await.expect("the producer continues");
             sleep(ms(100)).await;

@@ -65,7 +65,7 @@ async fn operate(source: &Site, standbys: [&Site; 2]) {
 
 /// Publishes to a cluster for ever. If two accept events at the same time, the final one lacks some.
 async fn publish(site: &Site, prefix: usize, acknowledged: &RefCell<Vec<Bytes>>) {
-    for number in 0.. {
+    for number in 0..=u32::MAX {
         let text = format!("{prefix}-{number}");
         if let Ok(Ok(_)) = timeout(ms(100), site.publish(TOPIC, &text)).await {
             acknowledged.borrow_mut().push(text.into());

@@ -53,7 +53,7 @@ impl Subscriptions {
     /// Drives the consumers between the client's calls. Cancel safe.
     pub(super) async fn drive(&mut self) -> Infallible {
         if self.consumers.is_empty() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         select_all(self.consumers.values_mut().map(|consumer| Box::pin(consumer.buffer_between_polls()))).await.0
     }
