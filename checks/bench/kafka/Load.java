@@ -57,7 +57,7 @@ public class Load {
             }
         }
         producer.flush();
-        // Wrapped, because the source launcher of Java 17 cannot print an exception from another thread.
+        // Wrapped, because Java's source launcher cannot print an exception from another thread.
         if (failure.get() != null) throw new IllegalStateException("a publish failed", failure.get());
         return count;
     }

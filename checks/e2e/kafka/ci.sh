@@ -8,6 +8,8 @@ build=$(realpath -m "${WEFT_KAFKA_BUILD:-$root/target/e2e-kafka}")
 kafkajs=kafkajs@2.2.4
 # Short-lived JVMs use less CPU time without the optimizing compiler and parallel collection.
 quick=(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData)
+# Kafka's codecs and RocksDB load native libraries, about which the JVM otherwise warns.
+jvm=(java "${quick[@]}" --enable-native-access=ALL-UNNAMED)
 warnings=-Dorg.slf4j.simpleLogger.defaultLogLevel=warn
 # The flags of the Go SDK, so that the standard library is compiled once for both.
 export CGO_ENABLED=0 GOWORK=off GOFLAGS='-buildvcs=false -tags=grpcnotrace -gcflags=all=-dwarf=false'
@@ -28,7 +30,7 @@ once() {
 # Usage: copy_jars PROJECT DIRECTORY
 copy_jars() {
     MAVEN_OPTS="${quick[*]} ${MAVEN_OPTS:-}" mvn --batch-mode --quiet -Dstyle.color=never -f "$1" \
-        org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$2"
+        org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$2"
 }
 
 install_jars() {
@@ -46,7 +48,7 @@ install_broker() {
 # Usage: install_java_application NAME
 install_java_application() {
     copy_jars "$here/$1" "$build/$1"
-    javac "${quick[@]/#/-J}" -encoding UTF-8 -proc:none -Xlint:all,-path,-classfile -Werror \
+    javac "${quick[@]/#/-J}" -proc:none -Xlint:all,-path,-classfile -Werror \
         -d "$build/$1" -cp "$build/$1/*" "$here/$1"/*.java
 }
 
@@ -63,7 +65,7 @@ install_sarama() {
 }
 
 install_classes() {
-    javac "${quick[@]/#/-J}" -encoding UTF-8 -proc:none -Xlint:all,-path,-classfile -Werror \
+    javac "${quick[@]/#/-J}" -proc:none -Xlint:all,-path,-classfile -Werror \
         -d "$build/classes" -cp "$build/jars/*" "$here"/java/*.java
 }
 
@@ -135,9 +137,9 @@ share.coordinator.state.topic.min.isr=1
 log.cleaner.dedupe.buffer.size=8388608
 PROPERTIES
     printf '%s\n' "${@:3}" >>"$directory/server.properties"
-    java "${quick[@]}" -cp "$jars/*" kafka.tools.StorageTool format --ignore-formatted \
+    "${jvm[@]}" -cp "$jars/*" kafka.tools.StorageTool format --ignore-formatted \
         --cluster-id d2VmdC1lMmUta2Fma2EtMQ --config "$directory/server.properties"
-    exec java "${quick[@]}" -Xmx512m -cp "$jars/*" kafka.Kafka "$directory/server.properties"
+    exec "${jvm[@]}" -Xmx512m -cp "$jars/*" kafka.Kafka "$directory/server.properties"
 }
 
 case ${1:-} in
@@ -146,14 +148,14 @@ prepare)
     { flock 9; prepare; } 9>"$build/lock"
     ;;
 lint) lint ;;
-java) exec java "${quick[@]}" "$warnings" -cp "$build/classes:$build/jars/*" "${@:2}" ;;
+java) exec "${jvm[@]}" "$warnings" -cp "$build/classes:$build/jars/*" "${@:2}" ;;
 connect)
     once connect "$here/connect/pom.xml"
-    exec java "${quick[@]}" "$warnings" -cp "$build/connect/*" org.apache.kafka.connect.cli.ConnectStandalone "${@:2}"
+    exec "${jvm[@]}" "$warnings" -cp "$build/connect/*" org.apache.kafka.connect.cli.ConnectStandalone "${@:2}"
     ;;
 mirror-maker)
     once connect "$here/connect/pom.xml"
-    exec java "${quick[@]}" -Xmx512m "$warnings" -cp "$build/connect/*" org.apache.kafka.connect.mirror.MirrorMaker "${@:2}"
+    exec "${jvm[@]}" -Xmx512m "$warnings" -cp "$build/connect/*" org.apache.kafka.connect.mirror.MirrorMaker "${@:2}"
     ;;
 python) PYTHONPATH=$build/python PYTHONDONTWRITEBYTECODE=1 exec python3 "${@:2}" ;;
 node) NODE_PATH=$build/node/node_modules exec node "${@:2}" ;;
@@ -167,9 +169,9 @@ prepare-application)
     mkdir -p "$build"
     { flock 9; once "$2" "$here/$2"/*; } 9>"$build/lock"
     ;;
-streams) exec java "${quick[@]}" -Xmx256m "$warnings" -cp "$build/streams:$build/streams/*" WordCount "${@:2}" ;;
-spring) exec java "${quick[@]}" -Xmx256m "$warnings" -cp "$build/spring:$build/spring/*" "${@:2}" OrderService ;;
-spring-transactions) exec java "${quick[@]}" -Xmx256m "$warnings" -cp "$build/spring:$build/spring/*" "${@:2}" TransferService ;;
+streams) exec "${jvm[@]}" -Xmx256m "$warnings" -cp "$build/streams:$build/streams/*" WordCount "${@:2}" ;;
+spring) exec "${jvm[@]}" -Xmx256m "$warnings" -cp "$build/spring:$build/spring/*" "${@:2}" OrderService ;;
+spring-transactions) exec "${jvm[@]}" -Xmx256m "$warnings" -cp "$build/spring:$build/spring/*" "${@:2}" TransferService ;;
 sarama) exec "$build/sarama/client" "${@:2}" ;;
 prepare-broker) prepare_broker ;;
 differential) exec python3 -B "$here/differential/compare_brokers.py" "$build/broker" "${@:2}" ;;
