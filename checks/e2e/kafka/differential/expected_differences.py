@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-MANUAL = Path(__file__).parents[4] / "docs" / "reference" / "kafka.md"
+MANUAL = Path(__file__).parents[4] / "docs" / "clients" / "kafka.md"
 HEADING = "## Responses that differ"
 
 # A pattern matches a whole report: "API vVERSION (CASE) PATH: Kafka VALUE, Weft VALUE".
