@@ -27,7 +27,7 @@ class _Partitioner:
 class _PartitionerEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Partitioner.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     PARTITIONER_UNSPECIFIED: _Partitioner.ValueType  # 0
-    """Selects the default, WEFT."""
+    """Selects MURMUR2 in `CreateTopicRequest`. Everywhere else, it means WEFT."""
     PARTITIONER_WEFT: _Partitioner.ValueType  # 1
     """The jump consistent hash of XXH3-64(key)."""
     PARTITIONER_MURMUR2: _Partitioner.ValueType  # 2
@@ -37,7 +37,7 @@ class Partitioner(_Partitioner, metaclass=_PartitionerEnumTypeWrapper):
     """The function that maps an event's key to a partition."""
 
 PARTITIONER_UNSPECIFIED: Partitioner.ValueType  # 0
-"""Selects the default, WEFT."""
+"""Selects MURMUR2 in `CreateTopicRequest`. Everywhere else, it means WEFT."""
 PARTITIONER_WEFT: Partitioner.ValueType  # 1
 """The jump consistent hash of XXH3-64(key)."""
 PARTITIONER_MURMUR2: Partitioner.ValueType  # 2
@@ -463,7 +463,7 @@ class CreateTopicRequest(_message.Message):
     shard remembers at most 100,000 IDs and evicts the oldest first.
     """
     partitioner: Global___Partitioner.ValueType
-    """The function that maps keys to partitions. It cannot be changed later. Defaults to WEFT."""
+    """The function that maps keys to partitions. It cannot be changed later. Defaults to MURMUR2."""
     @_builtins.property
     def retention(self) -> Global___Retention:
         """The retention policy. If absent, events are kept forever."""
