@@ -4,7 +4,7 @@ import json
 
 PACKAGES = [
     *["cloudevents==2.2.0", "msgpack==1.2.4", "cbor2==6.4.1"],
-    *["cloudevents@10.0.0", "@msgpack/msgpack@3.1.3", "cbor-x@1.6.9", "fast-xml-parser@5.12.1"],
+    *["cloudevents@10.0.0", "@msgpack/msgpack@3.1.5", "cbor-x@1.6.12", "fast-xml-parser@5.12.2"],
 ]
 FORMATS = [f"application/{name}" for name in ["json", "msgpack", "cbor", "xml"]]
 ORDER = {"item": "Käse", "count": 2, "price": 7.5, "paid": True}

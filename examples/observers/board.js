@@ -12,3 +12,5 @@ goals.onmessage = () => {
 };
 // It connects again by itself, and says which event was its last.
 goals.onerror = ({ message }) => console.log(`the board is not connected: ${message ?? "the stream has ended"}`);
+// The wait before a reconnect does not keep Node.js running, so this timer does.
+setInterval(() => {}, 60_000);

@@ -2,7 +2,7 @@
 
 import nodes
 
-PACKAGES = ["cloudevents==2.2.0", "websockets==17.4", "eventsource@4.1.1"]
+PACKAGES = ["cloudevents==2.2.0", "websockets==17.4", "eventsource@5.1.9"]
 NODES_APART = True
 
 
