@@ -18,7 +18,7 @@ const ESLINT_CONFIG: &str = include_str!("../../lint/eslint.config.mjs");
 
 const RUFF: &str = "ruff==0.17.9";
 const MYPY: &str = "mypy==2.5.0";
-const ESLINT_PACKAGES: [&str; 3] = ["eslint@10.17.0", "@eslint/js@10.0.1", "globals@17.15.1"];
+const ESLINT_PACKAGES: [&str; 3] = ["eslint@10.17.0", "@eslint/js@10.0.1", "globals@17.16.0"];
 
 /// Checks all files that are not exempt. Installs the tools into the target directory on first use.
 pub(super) fn check() -> Result<()> {

@@ -126,7 +126,7 @@ impl VersionPair<'_> {
         match reader.covers(&writer).map_err(unjudged)? {
             Containment::Yes => Ok(()),
             Containment::No => Err(Difference::LeftOver(self.subtracts.then(|| left_over(&reader, &writer)).flatten())),
-            Containment::Unknown(_) => {
+            Containment::Unknown => {
                 Err(Difference::Undetermined("cannot determine whether the versions are compatible here".to_owned()))
             }
         }

@@ -1,6 +1,7 @@
 //! Parses XML into values. Entities are never resolved: documents with a DTD or custom entities are rejected.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +25,7 @@ pub(in super::super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let mut open: Vec<Element> = Vec::new();
     let mut root = None;
     loop {
-        match reader.read_event().map_err(Unconvertible::new)? {
+        match reader.read_event().map_err(invalid)? {
             Event::Start(_) if open.is_empty() && root.is_some() => {
                 return Err(Unconvertible::new("it has more than one root element"));
             }
@@ -52,6 +53,14 @@ pub(in super::super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     }
 }
 
+/// The parser's error names only a category. Its source has the cause.
+fn invalid(error: quick_xml::Error) -> Unconvertible {
+    match error.source() {
+        Some(cause) => Unconvertible::new(format_args!("{error}: {cause}")),
+        None => Unconvertible::new(error),
+    }
+}
+
 fn add(open: &mut [Element], text: &str) -> Result<(), Unconvertible> {
     match open.last_mut() {
         Some(element) => element.text.push_str(text),
@@ -63,7 +72,7 @@ fn add(open: &mut [Element], text: &str) -> Result<(), Unconvertible> {
 
 /// Resolves a character reference or a predefined entity.
 fn character(reference: &BytesRef) -> Result<char, Unconvertible> {
-    if let Some(character) = reference.resolve_char_ref().map_err(Unconvertible::new)? {
+    if let Some(character) = reference.resolve_char_ref().map_err(invalid)? {
         return Ok(character);
     }
     match &**reference {
@@ -101,7 +110,7 @@ impl Element {
                 return Err(Unconvertible(format!("an element has more than {ATTRIBUTES_MAX} attributes")));
             }
             let attribute = attribute.map_err(Unconvertible::new)?;
-            let value = attribute.normalized_value(XmlVersion::Implicit1_0).map_err(Unconvertible::new)?.into_owned();
+            let value = attribute.normalized_value(XmlVersion::Implicit1_0).map_err(invalid)?.into_owned();
             match attribute.key.as_ref() {
                 NAME => element.name = value,
                 TYPE => element.kind = Some(value),
