@@ -269,8 +269,12 @@ pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
     }
     let header = &rest[STAMP_BYTES..STAMP_BYTES + HEADER_BYTES];
     let crc = crc32c::crc32c(&header[..44]);
-    if u32_at(header, 44) != crc || u32_at(header, 0) != MAGIC || u64_at(header, 24) != lsn {
+    if u32_at(header, 44) != crc || u32_at(header, 0) != MAGIC {
         return DecodeOutcome::Corrupt { lsn, groups: None, bytes: None, remains: None };
+    }
+    // Unlike the stamp, the header's LSN has a checksum.
+    if u64_at(header, 24) != lsn {
+        return DecodeOutcome::Corrupt { lsn: u64_at(header, 24), groups: None, bytes: None, remains: None };
     }
     let count = u32_at(header, 8) as usize;
     let body_bytes = u64_at(header, 16);

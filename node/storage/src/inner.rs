@@ -321,6 +321,8 @@ impl Inner {
             }
             scrub::save(self).await;
             indexer::round(self).await;
+            // A later checkpoint may have begun, and would abort the process if the journal closed during it.
+            let _exclusive = self.checkpoint_lock.lock().await;
             let seal = Record::bare(Kind::Seal, 0, 0, 0, 0);
             drop(self.journal.write(None, vec![seal]).await);
             self.journal.close();

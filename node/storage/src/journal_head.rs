@@ -103,11 +103,12 @@ impl HeadFiles {
         let mut state = self.state.lock();
         state.head = Head { lsn, slot, file_bytes, ..state.head };
         let bytes = envelope::seal(MAGIC, VERSION, &state.head)?;
-        for (path, file) in &state.copies {
+        for (_, file) in &state.copies {
             file.write_at(&bytes, 0)?;
-            file.sync_data().map_err(sync_error(path))?;
         }
-        Ok(())
+        // All writes wait for this, so only one copy is synced. A power loss can leave the other stale, but true.
+        let (path, file) = &state.copies[0];
+        file.sync_data().map_err(sync_error(path))
     }
 
     /// Writes the copies that were deleted, replaced or changed again.

@@ -93,7 +93,8 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path, level: u32, generation: Generati
     let metas = metas.filter_map(|group| group.checkpoint.as_ref().map(|meta| meta.number)).collect();
     let manifest = manifests.into_iter().next().unwrap_or_default();
     let journal = dir.join("journal");
-    let scan = scan::scan(disk, &journal, manifest.floor_lsn, manifest.floor_prev_crc)?;
+    let lsn_end = (generation.0 + 1) << GENERATION_SHIFT;
+    let scan = scan::scan(disk, &journal, manifest.floor_lsn, manifest.floor_prev_crc, lsn_end)?;
     let groups = manifest.groups.iter().map(|record| (record.group, LoadedGroup::of(record))).collect();
     let last = (manifest.floor_lsn.saturating_sub(1), manifest.floor_prev_crc);
     let mut loaded = LoadedDirectory {

@@ -91,7 +91,9 @@ fn unreadable(path: &Path, error: &io::Error) -> io::Error {
 }
 
 /// Reads all journal files; frames before `floor` are left over from an earlier use of their file.
-pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32) -> io::Result<Scan> {
+///
+/// `lsn_end` is above every LSN that has been written.
+pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32, lsn_end: u64) -> io::Result<Scan> {
     let mut scan = Scan::default();
     if !disk.exists(dir) {
         return Ok(scan);
@@ -119,6 +121,13 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32)
                     scan.lsn_max = scan.lsn_max.max(frame.lsn);
                     note(frame.lsn, frame.prev_crc);
                     scan.events.insert(frame.lsn, ScannedFrame::Frame(slot, frame));
+                }
+                // No floor would pass this stamp, so it would fence the groups at every start. Its position dates it instead.
+                DecodeOutcome::Corrupt { lsn, bytes: None, .. } if lsn >= lsn_end => {
+                    if last >= floor.max(1) {
+                        note(last + 1, 0);
+                        scan.events.insert(last + 1, ScannedFrame::Corrupt(None));
+                    }
                 }
                 DecodeOutcome::Corrupt { lsn, groups, bytes, remains } if lsn > last => {
                     // With a corrupt header the LSN comes from the stamp, which may be corrupt too, so it must not

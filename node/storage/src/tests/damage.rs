@@ -199,6 +199,24 @@ fn a_lost_header_in_the_middle_fences_all_groups() {
 
 /// The contents of lost frames are unknown, so any group that is absent later may have been in them.
 #[test]
+fn a_damaged_stamp_fences_all_groups_until_the_floor_passes_its_frame() {
+    let flip: fn(&mut [u8]) = |sector| sector[5] ^= 0x80;
+    for damage in [flip, |sector| sector.fill(0xee)] {
+        for needle in [b"two 1", b"two 2"] {
+            let disk = MemoryDisk::default();
+            write_two(&disk);
+            let (path, position) = find(&disk, needle);
+            disk.corrupt(&path, |bytes| damage(&mut bytes[position as usize / 4096 * 4096..][..512]));
+
+            let next_start = 2 << crate::recovery::GENERATION_SHIFT;
+            let scan = may_block(|| crate::scan::scan(&disk, path.parent().unwrap(), next_start, 0, next_start));
+            assert!(scan.unwrap().events.is_empty());
+            assert!(fenced(&disk).iter().all(|(_, reason)| reason.is_some()));
+        }
+    }
+}
+
+#[test]
 fn frame_loss_is_recorded_permanently() {
     let disk = MemoryDisk::default();
     write_two(&disk);
