@@ -17,6 +17,7 @@ use weft_host::{Host, Tasks};
 use weft_link::Links;
 
 mod cards;
+mod codec;
 mod config;
 mod random;
 mod registered;

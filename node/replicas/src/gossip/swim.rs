@@ -10,7 +10,7 @@ use weft_cluster_membership::membership::{self, GossipStatus, Identity, PACKET_B
 use weft_cluster_registry::view::{Member, MemberState};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use foca::{AccumulatingRuntime, BroadcastHandler, Foca, Invalidates, OwnedNotification, PostcardCodec, Timer};
+use foca::{AccumulatingRuntime, BroadcastHandler, Foca, Invalidates, OwnedNotification, Timer};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
@@ -18,6 +18,7 @@ use weft_host::instants::{SHARED_EVERY, interval, shared};
 use weft_link::{Links, LocalNode};
 
 use super::cards::{Card, CardVersion, Cards};
+use super::codec::SwimCodec;
 use super::random::Random;
 use super::{GossipConfig, GossipMembers, Metrics};
 
@@ -82,7 +83,8 @@ pub(super) struct Swim {
     links: Links,
     metrics: Metrics,
     members: watch::Sender<GossipMembers>,
-    foca: Foca<Identity, PostcardCodec, Random, CardStore>,
+    foca: Foca<Identity, SwimCodec, Random, CardStore>,
+    codec: SwimCodec,
     runtime: AccumulatingRuntime<Identity>,
     store: CardStore,
     card: Card,
@@ -125,14 +127,16 @@ impl Swim {
             leaving: false,
         };
         let store = CardStore { cards: Arc::default() };
+        let codec = SwimCodec::new(identity.clone());
         let settings = membership::config(&config.timing());
-        let foca = Foca::with_custom_broadcast(identity, settings, rng, PostcardCodec, store.clone());
+        let foca = Foca::with_custom_broadcast(identity, settings, rng, codec.clone(), store.clone());
         let mut swim = Swim {
             me,
             links,
             metrics,
             members,
             foca,
+            codec,
             runtime: AccumulatingRuntime::new(),
             store,
             card: card.clone(),
@@ -221,6 +225,7 @@ impl Swim {
 
     fn on_packet(&mut self, from: SocketAddr, packet: Bytes) {
         let Some((kind, body)) = packet.split_first() else { return };
+        self.codec.follow(self.foca.identity());
         let good = match *kind {
             KIND_SWIM => match self.foca.handle_data(body, &mut self.runtime) {
                 Ok(()) => true,
