@@ -95,13 +95,16 @@ pub fn claimed(record: &KeyedCallRecord, claim: u64, now: Millis) -> KeyedCallRe
 
 /// Returns how long a record that is written now must be kept, in seconds.
 pub fn ttl_s(record: &KeyedCallRecord) -> u32 {
+    // An operator has as long to redrive a call as the service had to take it.
+    let redrive_ms = |submission: &CallSubmission| submission.expires_ms.saturating_sub(submission.submitted_ms);
     let until_end_ms = match (record.state(), &record.submission) {
+        // The worker can reach a call long after it has expired, and needs the record to make it redrivable.
         (CallState::Queued | CallState::Running, Some(submission)) => {
-            submission.expires_ms.saturating_sub(record.written_ms).max(CALL_CLAIM_LEASE_MS.into())
+            let waiting_ms = submission.expires_ms.saturating_sub(record.written_ms);
+            waiting_ms.max(CALL_CLAIM_LEASE_MS.into()).saturating_add(redrive_ms(submission))
         }
         (CallState::Running, None) => CALL_CLAIM_LEASE_MS.into(),
-        // An operator has as long to redrive a call as the service had to take it.
-        (_, Some(submission)) if has_failed(record) => submission.expires_ms.saturating_sub(submission.submitted_ms),
+        (_, Some(submission)) if has_failed(record) => redrive_ms(submission),
         _ => 0,
     };
     u32::try_from((until_end_ms.unsigned_abs() + u64::from(record.window_ms)).div_ceil(1_000)).unwrap_or(u32::MAX)

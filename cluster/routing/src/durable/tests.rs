@@ -131,7 +131,7 @@ fn a_worker_claims_only_a_queued_call_with_its_secret() {
 #[test]
 fn a_record_outlasts_its_call_by_the_window() {
     let done = after_queued_attempt(&queued(), &response(), 0, false, Millis(0));
-    assert_eq!([running(), queued(), done].map(|record| ttl_s(&record)), [12, 62, 2]);
+    assert_eq!([running(), queued(), done].map(|record| ttl_s(&record)), [12, 122, 2]);
 }
 
 #[test]
