@@ -168,7 +168,7 @@ fn rows_show_values_and_defaults() {
     for expected in [
         "| `--partitions PARTITIONS` | Number of partitions, 1 to 1,024. Default: `8`. |",
         "| `--yes`, `-y` | Do not prompt for confirmation. |",
-        "Values: `weft`, `murmur2`. Default: `weft`.",
+        "Values: `weft`, `murmur2`.",
         "Requires `--tls-key`. Environment variable: `WEFT_TLS_CERT`.",
     ] {
         assert!(page.contains(expected), "{expected}");

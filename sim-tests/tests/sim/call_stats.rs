@@ -107,9 +107,10 @@ fn assert_sums(report: &TrafficReport, total: u64) {
 
 async fn operator(shared: WorkloadContext) -> turmoil::Result {
     let admin = shared.connect_with_retry(0).await;
-    while grant(&admin, "client", &[Permission::Call, Permission::Register], "anonymous").await.is_err() {
+    while grant(&admin, "client", &[Permission::Call], "anonymous").await.is_err() {
         sleep(ms(100)).await;
     }
+    grant(&admin, "server", &[Permission::Register], "anonymous").await?;
     grant(&admin, "tapper", &[Permission::Tap], "olga").await?;
     let secret = admin.access().create_token("olga", Vec::new(), None).await?.text;
     let token = Token::new(&secret)?;

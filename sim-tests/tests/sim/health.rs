@@ -159,8 +159,8 @@ fn limits_that_any_node_reaches_are_in_the_status_of_every_node() {
         let edge = shared.connect_with_retry(3).await;
         eventually("the edge node is ready", async || shared.gauge(3, READY).await.ok().filter(|it| *it == 1)).await;
         let publish = async || edge.publish("orders", vec![weft_sdk::event("k", "data")], Ack::Committed).await;
-        eventually("the namespace is full", async || publish().await.err()).await;
-        assert!(shared.gauge(3, "weft_limits_reached_total").await? > 0);
+        let refusal = eventually("the namespace is full", async || publish().await.err()).await;
+        assert!(shared.gauge(3, "weft_limits_reached_total").await? > 0, "{refusal}");
 
         for node in 0..4 {
             let client = shared.connect_with_retry(node).await;

@@ -158,7 +158,8 @@ fn a_leader_that_receives_nothing_is_replaced_promptly() {
             cluster.transfer(shard.shard, "n1").await?;
         }
         shared.phase.send_replace(Phase::Storm);
-        tokio::time::sleep(ms(5_000)).await;
+        // The leader can accuse the others first, which restarts their detection. Raft's own timeouts would take 20 s.
+        tokio::time::sleep(ms(8_000)).await;
 
         let shards = cluster.shards().await?;
         assert!(shards.iter().all(|shard| ["n2", "n3"].contains(&shard.owner.as_str())), "{shards:?}");

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint, Server};
 use weft_api::error;
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{Epoch, Generation, LogPosition, NodeId, ShardId};
 use weft_cluster_registry::registry::State;
@@ -54,7 +55,13 @@ impl FakeRegistry {
             health: Default::default(),
         });
         let nodes = (1..=3).map(record).collect();
-        fake.run(Command::Bootstrap(Bootstrap { cluster_id: 9, shards: 4, replication: 3, nodes, level: 1 }));
+        fake.run(Command::Bootstrap(Bootstrap {
+            cluster_id: 9,
+            shards: 4,
+            replication: 3,
+            nodes,
+            level: SERVING_LEVEL_MIN,
+        }));
         let row = |shard, nodes: &[u64]| PlannedShard { shard, nodes: nodes.to_vec(), preferred: 1 };
         let shards = vec![row(0, &[1, 2, 3]), row(1, &[1, 2, 3]), row(2, &[1, 2, 3]), row(3, &[1, 2])];
         fake.run(Command::PlanShards(PlanShards { base_version: 0, shards }));
@@ -114,7 +121,15 @@ impl RegistryBackend for FakeRegistry {
 pub fn record(id: u64) -> NodeRecord {
     let name = format!("n{id}");
     let zone = format!("z{id}");
-    NodeRecord { id, name, zone, generation: 1, level_max: 1, registry_replica_id: id, ..Default::default() }
+    NodeRecord {
+        id,
+        name,
+        zone,
+        generation: 1,
+        level_max: SERVING_LEVEL_MIN,
+        registry_replica_id: id,
+        ..Default::default()
+    }
 }
 
 pub fn member(id: u64, name: &str, state: MemberState) -> Member {

@@ -152,7 +152,7 @@ fn retention_deletes_restored_events_only_if_the_operator_chooses_that() {
             restore(&target.client, &location, &options).await?;
         }
         sleep(ms(3_000)).await;
-        assert_eq!(target.values("logs").await, [""; 0]);
+        assert_eq!(target.values("logs").await, [""], "retention leaves only the key's tombstone");
         assert_eq!(target.values("copy.logs").await, ["old"]);
         let copy = target.client.topics().describe("copy.logs").await?.topic.unwrap_or_default();
         assert!(copy.retention.unwrap_or_default().compacted());

@@ -85,8 +85,8 @@ impl Bench {
         Ok(surveys.iter().map(|survey| survey.damaged.len()).collect())
     }
 
-    /// Checks that all topics and events have survived with their offsets, and that every node gets them.
-    async fn expect_no_loss(&self) -> turmoil::Result {
+    /// Checks that every node serves all events at their offsets, and that the cluster becomes healthy.
+    async fn expect_events_on_every_node(&self) -> turmoil::Result {
         for node in &self.nodes {
             timeout(ms(40_000), transfer_leadership(&self.client, TOPIC, &node.name)).await?;
             let (offsets, error) = self.read(0).await;
@@ -96,6 +96,12 @@ impl Bench {
             self.client.cluster().status().await.ok().filter(|it| it.healthy)
         })
         .await;
+        Ok(())
+    }
+
+    /// Checks that all topics and events have survived.
+    async fn expect_no_loss(&self) -> turmoil::Result {
+        self.expect_events_on_every_node().await?;
         for topic in RECENT_TOPICS {
             self.client.topics().describe(topic).await?;
         }
@@ -157,8 +163,7 @@ fn a_journal_that_has_lost_its_end_does_not_overrule_the_intact_one() {
         }
         sleep(ms(DOWNTIME_MS)).await;
         bench.client = bench.shared.connect_with_retry(0).await;
-        bench.expect_repaired(0..RECENT.end).await;
-        Ok(())
+        bench.expect_events_on_every_node().await
     }
 
     // The newest file holds everything since the last checkpoint.

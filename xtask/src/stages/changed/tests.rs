@@ -36,7 +36,6 @@ fn a_frontend_selects_its_dependents_and_its_own_scenarios_and_checks() {
         "tools",
         "unit weft-cli",
         "unit weft-cli-node",
-        "unit weft-compat",
         "unit weft-frontend-thrift",
         "unit weft-node",
         "unit weft-sim",

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 use weft_api::from_status;
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{Epoch, NodeId, PartitionId};
 use weft_cluster_registry::operate::Leader;
@@ -207,8 +208,6 @@ async fn shard_with_dead_successor_is_reported_leaderless() {
 #[tokio::test]
 async fn a_registry_with_one_voter_among_three_nodes_is_a_problem() {
     let mut frontend = open().await;
-    (1..=3).for_each(|id| frontend.upgrade(id));
-    frontend.finalize().await.expect("all nodes support the level");
     frontend.registry.run(Command::PlanSeats(PlanSeats { present: vec![1, 2, 3], nodes: vec![1] }));
     frontend.registry.run(Command::SeatsTaken(SeatsTaken { replica_ids: vec![1] }));
     let status = frontend.client.get_status(v1::GetStatusRequest {}).await.expect("a status").into_inner();
@@ -307,7 +306,7 @@ async fn the_cluster_is_described() {
     let why = frontend.client.list_decisions(why).await.expect("decisions").into_inner();
     assert_eq!(why.now, ["n2 is well"]);
     let version = frontend.client.get_version(v1::GetVersionRequest {}).await.expect("a version").into_inner();
-    assert_eq!((version.node.as_str(), version.feature_level, version.cluster_id), ("n1", 1, 9));
+    assert_eq!((version.node.as_str(), version.feature_level, version.cluster_id), ("n1", SERVING_LEVEL_MIN, 9));
 }
 
 #[tokio::test]

@@ -8,13 +8,12 @@ use tonic::transport::Channel;
 use weft_api::{error, from_status};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::PartitionId;
-use weft_control::metadata::testing::{FakeRegistry, connect, record};
+use weft_control::metadata::testing::{FakeRegistry, connect};
 use weft_control::metadata::topics::PartitionOwners;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    CreateGroup, FlowCounts, GroupMember, GroupStat, NodeRecord, PartitionStat, PendingQuery, RegisterNode,
-    SetFeatureLevel, Settle, TruncatePartition,
+    CreateGroup, FlowCounts, GroupMember, GroupStat, PartitionStat, PendingQuery, Settle, TruncatePartition,
 };
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{ErrorCode, Retry};
@@ -132,12 +131,6 @@ struct TestFrontend {
 async fn open() -> TestFrontend {
     let owners = Arc::new(FakeOwners { silent: Mutex::new(2), behind: Mutex::default() });
     let registry = FakeRegistry::bootstrapped();
-    // The default partitioner requires feature level 3.
-    for id in 1..=3 {
-        let node = Some(NodeRecord { generation: 2, level_max: 3, ..record(id) });
-        registry.run(Command::RegisterNode(RegisterNode { node }));
-    }
-    registry.run(Command::SetFeatureLevel(SetFeatureLevel { level: 3 }));
     let topics = TopicsService::new(backend::TopicAdmin::new(registry.store(), owners.clone()));
     TestFrontend { registry, owners, client: TopicsClient::new(connect(topics.service()).await) }
 }

@@ -103,7 +103,7 @@ fn annotations_control_only_their_own_settings_until_they_are_removed() {
         ("methods", "{ Get = { timeout = '1s' } }"),
     ];
     assert_eq!(reconcile(&[cart("cart", &all)], &mut state), [""; 0]);
-    let expected = r#"balance = "round-robin"; idempotent_methods = ["shop.Cart/Get", "shop.Cart/List"]; timeout = "5s"; retry = { attempts_max = 3, statuses = ["UNAVAILABLE"] }; split = ["version=v1:90", "version=v2:10"]; methods = { Get = { timeout = "1s" } }"#;
+    let expected = r#"balance = "round-robin"; idempotent_methods = ["shop.Cart/Get", "shop.Cart/List"]; timeout = "5s"; retry = { attempts_max = 3, statuses = ["UNAVAILABLE"] }; split = ["version=v1:90", "version=v2:10"]; split_fallback = true; methods = { Get = { timeout = "1s" } }"#;
     assert_eq!(settings_of(&state, "shop.Cart"), expected);
 
     reconcile(&[cart("cart", &all[..1])], &mut state);

@@ -1,5 +1,6 @@
 //! Tests of draining and removing nodes, rebalancing leaders, and finalizing an upgrade.
 
+use weft_cluster_base::FEATURE_LEVEL;
 use weft_proto::internal::v1::ShardMoved;
 
 use super::*;
@@ -16,14 +17,14 @@ impl TestFrontend {
         response.map(drop).map_err(|status| from_status(&status))
     }
 
-    pub(super) async fn finalize(&mut self) -> Result<u32, v1::Error> {
+    async fn finalize(&mut self) -> Result<u32, v1::Error> {
         let response = self.client.finalize_upgrade(v1::FinalizeUpgradeRequest {}).await;
         response.map(|response| response.into_inner().feature_level).map_err(|status| from_status(&status))
     }
 
-    /// Registers the node again, as if it had restarted with a version that supports feature level 2.
-    pub(super) fn upgrade(&self, id: u64) {
-        let node = NodeRecord { generation: 2, level_max: 2, version: "9".into(), ..record(id) };
+    /// Registers the node again, as if it had restarted with a version that supports the newest feature level.
+    fn upgrade(&self, id: u64) {
+        let node = NodeRecord { generation: 2, level_max: FEATURE_LEVEL, version: "9".into(), ..record(id) };
         self.registry.run(Command::RegisterNode(RegisterNode { node: Some(node) }));
     }
 }
@@ -37,21 +38,18 @@ fn assert_rejected<T>(result: Result<T, v1::Error>, code: ErrorCode, part: &str)
 #[tokio::test]
 async fn finalize_requires_all_nodes_to_support_the_level() {
     let mut frontend = open().await;
-    assert_eq!(frontend.finalize().await, Ok(1), "there is nothing to finalize");
-    assert_rejected(frontend.drain("n3").await, ErrorCode::FeatureLevel, "weft cluster upgrade finalize");
+    assert_eq!(frontend.finalize().await, Ok(SERVING_LEVEL_MIN), "there is nothing to finalize");
     frontend.upgrade(1);
     frontend.upgrade(2);
     assert_rejected(frontend.finalize().await, ErrorCode::FeatureLevel, "\"n3\"");
     frontend.upgrade(3);
-    assert_eq!(frontend.finalize().await, Ok(2));
-    assert_eq!(frontend.finalize().await, Ok(2), "finalizing is idempotent");
+    assert_eq!(frontend.finalize().await, Ok(FEATURE_LEVEL));
+    assert_eq!(frontend.finalize().await, Ok(FEATURE_LEVEL), "finalizing is idempotent");
 }
 
 #[tokio::test]
 async fn live_node_is_removed_only_after_draining() {
     let mut frontend = open().await;
-    (1..=3).for_each(|id| frontend.upgrade(id));
-    frontend.finalize().await.expect("all nodes support the level");
     assert_rejected(
         frontend.remove("n3").await,
         ErrorCode::FailedPrecondition,
@@ -86,8 +84,6 @@ async fn live_node_is_removed_only_after_draining() {
 #[tokio::test]
 async fn dead_node_with_last_replica_cannot_be_drained_or_removed() {
     let mut frontend = open().await;
-    (1..=3).for_each(|id| frontend.upgrade(id));
-    frontend.finalize().await.expect("all nodes support the level");
     frontend.registry.change(|view| {
         for id in [1, 2] {
             view.members.insert(NodeId(id), member(id, &format!("n{id}"), MemberState::Down));
