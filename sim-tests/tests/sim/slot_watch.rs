@@ -20,7 +20,7 @@ async fn start_instance(shared: &WorkloadContext, node: usize, port: u16) -> any
     let listener = TcpListener::bind((IpAddr::from([0, 0, 0, 0]), port)).await?;
     tokio::spawn(async move { while listener.accept().await.is_ok() {} });
     let address = format!("{}:{port}", turmoil::lookup(CLIENTS));
-    let client = shared.connect_with_retry(node).await;
+    let client = shared.connect_pinned(node).await;
     let registration = client.services().instance(SERVICE, &address).ttl(Duration::ZERO);
     while registration.register_once().await.is_err() {
         sleep(ms(100)).await;
