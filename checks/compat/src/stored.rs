@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use weft_common::address::redact_webhook;
 use weft_common::{FEATURE_LEVEL, SERVING_LEVEL_MIN};
 
 use crate::cluster::Cluster;
@@ -17,9 +18,17 @@ pub(crate) const DATA_QUERIES: [&str; 2] = ["restored", "stored"];
 
 pub(crate) fn check_data(binary: &Path, release: Release) -> Result<()> {
     let scenario = release.scenario()?;
-    let expected = facts::read(&release.path(release::DATA_EXPECTED))?;
+    let expected = facts::read(&release.path(release::DATA_EXPECTED))?.into_iter().map(as_shown).collect();
     let cluster = Cluster::open(binary, &[release.path(release::DATA)])?;
     check_opened(cluster, binary, release, |node| require_all(&expected, &scenario.run(&DATA_QUERIES, node)?))
+}
+
+/// A group's description hides the path of its webhook. The lines of `handler list` compare the whole URL.
+fn as_shown(fact: String) -> String {
+    match fact.strip_suffix('"').and_then(|fact| fact.split_once(".handler = \"")) {
+        Some((name, url)) if name.starts_with("group list") => format!("{name}.handler = \"{}\"", redact_webhook(url)),
+        _ => fact,
+    }
 }
 
 /// Checks a cluster that `binary` has just opened, and that ran at the feature level of `release`. `verify` must pass at once, and

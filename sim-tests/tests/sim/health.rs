@@ -156,7 +156,7 @@ fn limits_that_any_node_reaches_are_in_the_status_of_every_node() {
         shared.phase.send_replace(Phase::Storm);
         let second = admin.topics().create("bills", 1).await;
         assert_eq!(second.map(drop).map_err(|error| error.code()), Err(ErrorCode::Overloaded));
-        let edge = shared.connect_with_retry(3).await;
+        let edge = shared.connect_pinned(3).await;
         eventually("the edge node is ready", async || shared.gauge(3, READY).await.ok().filter(|it| *it == 1)).await;
         let publish = async || edge.publish("orders", vec![weft_sdk::event("k", "data")], Ack::Committed).await;
         let refusal = eventually("the namespace is full", async || publish().await.err()).await;

@@ -74,9 +74,12 @@ class Image:
             self.add_entry(f"/bin/{name}", type=tarfile.SYMTYPE, linkname="busybox")
 
     def load(self, name: str) -> None:
-        # The loader in the image has no cache, so it finds a library only in the directory that it has on the host.
         for library in sorted(set(re.findall(r"(/\S+) \(0x", attempt(shlex.join(["ldd", *self.executables])).stdout))):
-            self.copy(Path(library), str(Path(library).parent.resolve() / Path(library).name) if ".." in library else library)
+            source = Path(library)
+            target = str(source.parent.resolve() / source.name) if ".." in library else library
+            self.copy(source, target)
+            # The loader in the image has no cache, so it does not search the directories of the host's ld.so.conf.
+            self.add_entry(f"/usr/lib/{source.name}", type=tarfile.SYMTYPE, linkname=target)
         self.archive.close()
 
         layer = self.layer.getvalue()

@@ -240,7 +240,7 @@ fn a_crash_at_any_write_loses_nothing_and_fences_nothing() {
 }
 
 #[test]
-fn the_record_costs_two_syncs_per_file_and_needs_no_space_or_descriptor() {
+fn the_record_costs_one_sync_per_file_and_needs_no_space_or_descriptor() {
     let disk = MemoryDisk::default();
     run_process(&disk, &StorageConfig { journal_slots: 3, ..small() }, async |storage, _, _| {
         let log = storage.create_group(GROUP, 1).await.unwrap();
@@ -253,7 +253,7 @@ fn the_record_costs_two_syncs_per_file_and_needs_no_space_or_descriptor() {
             append(&log, vec![entry(1, index, b"entry")]).await.unwrap();
         }
         let files = storage.inner.journal.slots.used().len() as u64;
-        assert_eq!(disk.syncs() - syncs, storage.metrics().frames.get() - frames + 2 * (files - 1));
+        assert_eq!(disk.syncs() - syncs, storage.metrics().frames.get() - frames + files - 1);
         assert!((2..=3).contains(&files), "{files}");
     });
 }

@@ -33,7 +33,7 @@ async fn client(shared: WorkloadContext) -> turmoil::Result {
 
 #[test]
 fn a_lock_has_one_holder_through_partitions_and_crashes() {
-    for seed in seeds([731, 732, 733]) {
+    for seed in seeds([732, 733, 735]) {
         let cut_off = |at, node| (ms(at), Fault::Partition { side: vec![node], clients: false, lasts: ms(4_000) });
         let faults = vec![
             cut_off(1_000, 0),

@@ -135,18 +135,25 @@ async fn calls_leak_no_tasks_however_they_end() {
     let instance = Instance::start(&net, 80);
     let client = near.client().await;
     call(&client, request("Unary"), "x").await.expect("a response");
-    let before = (near.tasks.count(), far.tasks.count());
-    for _ in 0..3 {
-        storm(&client).await;
-    }
-    call(&client, request("Unary"), "x").await.expect("a response");
+    let tasks = || (near.tasks.count(), far.tasks.count());
     let open = |node: &MeshTestNode| {
         let metrics = node.calls.metrics();
         metrics.open.get() + metrics.served_open.get() + metrics.waiting.get() + node.calls.continuing() as i64
     };
-    until(|| open(&near) + open(&far) == 0).await;
-    // The connection to the instance has been replaced, and there is still only one.
-    until(|| far.calls.metrics().connections_open.get() == 1).await;
-    until(|| (near.tasks.count(), far.tasks.count()) == before).await;
+    // Tasks are added once, when the lane moves to TCP. A leak would add some in every round.
+    for round in 1.. {
+        let before = tasks();
+        for _ in 0..3 {
+            storm(&client).await;
+        }
+        call(&client, request("Unary"), "x").await.expect("a response");
+        until(|| open(&near) + open(&far) == 0).await;
+        // The connection to the instance has been replaced, and there is still only one.
+        until(|| far.calls.metrics().connections_open.get() == 1).await;
+        if tokio::time::timeout(Duration::from_secs(2), until(|| tasks() == before)).await.is_ok() {
+            break;
+        }
+        assert!(round < 10, "the tasks have grown from {before:?} to {:?}", tasks());
+    }
     drop(instance);
 }
