@@ -30,7 +30,9 @@ pub(super) async fn check(cluster: &Cluster, admin: &str, served: ServedProbes, 
 
     let mut operations = [&FOR_CLIENTS[..], &CONSOLE].concat();
     // The roles of cluster administrators are kept as they are.
-    operations.retain(|operation| !["HTTP list tokens", "HTTP suggest roles"].contains(&operation.name));
+    operations.retain(|operation| {
+        !["HTTP list tokens", "HTTP suggest roles", "HTTP list trial denials"].contains(&operation.name)
+    });
     let mut tokens = BTreeMap::new();
     for operation in &operations {
         let token = access.create_token(operation.name, vec!["learners".into()], None).await?;
