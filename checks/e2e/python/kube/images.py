@@ -167,7 +167,7 @@ def load_apps() -> None:
 
     image.copy(python)
     image.add_entry("/usr/local/bin/python3", type=tarfile.SYMTYPE, linkname=str(python))
-    image.copy(Path(sysconfig.get_path("stdlib")))
+    image.copy(Path(sysconfig.get_path("stdlib")).resolve())
     for name in PYTHON_PACKAGES:
         if package := importlib.util.find_spec(name):
             origin = Path(package.origin)

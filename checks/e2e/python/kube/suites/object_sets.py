@@ -84,7 +84,10 @@ def the_example_of_the_manual_takes_effect() -> None:
     publish = f"{WEFT} --token-file web.token publish orders"
     run(f"""{publish} --namespace shop --data '{{"id": 1}}'""")
     assert "id" in attempt(f"{publish} --namespace shop --data {{}}").stderr
-    assert "may not publish" in attempt(f"{publish} --namespace bank --data {{}}").stderr
+    assert 'has no role in namespace "bank"' in attempt(f"{publish} --namespace bank --data {{}}").stderr
+    # The CLI fails to read the topic, so only this request tries to publish.
+    post = f"curl --oauth2-bearer {Path('web.token').read_text().strip()} --data {{}}"
+    assert "may not publish" in run(f"{post} weft.bus.svc:7400/v1/topics/orders/events?namespace=bank")
     assert attempt("kubectl --as shop-team auth can-i update objectsets --subresource status -n shop").stdout == "no\n"
 
 

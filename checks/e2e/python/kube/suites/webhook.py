@@ -44,8 +44,8 @@ def await_ready(name: str, namespace: str) -> None:
     run(f"kubectl wait pod/{name} -n {namespace} --for condition=Ready --timeout 120s")
 
 
-def an_upgrade_from_the_last_chart_adds_the_webhook() -> None:
-    assert "initContainers" not in admitted("open")
+def an_upgrade_from_the_last_chart_keeps_the_webhook() -> None:
+    until(lambda: "weft-agent" in create("trial", "open", flags="--dry-run=server").stdout)
     upgrade({})
     assert "weft-agent" in create("first", "open").stdout
     await_ready("first", "open")
@@ -191,7 +191,7 @@ def one_restarted_node_serves_the_webhook_without_a_quorum() -> None:
 
 
 CASES = [
-    an_upgrade_from_the_last_chart_adds_the_webhook,
+    an_upgrade_from_the_last_chart_keeps_the_webhook,
     agents_cannot_be_disabled_while_a_pod_has_one,
     the_nodes_can_change_no_other_config_map,
     a_pod_that_starts_before_the_cni_plugin_recovers,
