@@ -526,7 +526,7 @@ def a_new_pod_waits_while_weft_is_down() -> None:
     try:
         until(lambda: not get("pods -n bus --selector statefulset.kubernetes.io/pod-name")["items"], 180)
         run("""kubectl patch pod late -n back --type merge --patch '{"spec": {"schedulingGates": null}}'""")
-        until(lambda: "no node responds" in attempt("kubectl logs late -n back -c weft-agent").stdout)
+        until(lambda: "no node can resolve destinations" in attempt("kubectl logs late -n back -c weft-agent").stdout)
         time.sleep(8)
         assert "waiting" in get("pod late -n back")["status"]["containerStatuses"][0]["state"], "the application has started"
         assert post("outside.back").startswith("outside-")
