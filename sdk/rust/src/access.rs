@@ -11,7 +11,10 @@ use weft_proto::v1::{
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
-use crate::error::Error;
+use crate::error::{Error, ErrorCode};
+
+/// The feature level from which roles can name consumer groups.
+const ROLE_GROUPS_LEVEL: u32 = 7;
 
 /// Manages roles, grants, tokens, users and quotas. Requires an administrator. Created by [`Client::access`].
 ///
@@ -51,8 +54,16 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// `FailedPrecondition` if the cluster would be left without an administrator.
+    /// - `FailedPrecondition` if the cluster would be left without an administrator.
+    /// - `FeatureLevel` if the role names groups before the upgrade to feature level 7 is finalized.
     pub async fn set_role(&self, role: Role) -> Result<Role, Error> {
+        // A node of 0.6.0 would store the role without its groups.
+        if !role.groups.is_empty() && self.client.cluster().version().await?.feature_level < ROLE_GROUPS_LEVEL {
+            let message = format!(
+                "naming groups needs feature level {ROLE_GROUPS_LEVEL}: upgrade all nodes, then run `weft cluster upgrade finalize`"
+            );
+            return Err(Error::refused(ErrorCode::FeatureLevel, message));
+        }
         let set = |channel, role| async move { AccessClient::new(channel).set_role(role).await };
         self.client.rpc("set a role", role, set).await
     }

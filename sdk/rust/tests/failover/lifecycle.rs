@@ -65,6 +65,15 @@ async fn rejected_credentials_are_retried_with_backoff() {
 }
 
 #[tokio::test]
+async fn a_role_with_groups_is_not_sent_to_a_node_that_would_drop_them() {
+    let old = Fake::start(Log::default(), Fault::Release("0.6.0", 6)).await;
+    let client = Client::builder().servers([old.address.to_string()]).connect().await.unwrap();
+    let role = weft_sdk::Role { name: "billing".into(), groups: vec!["billing".into()], ..Default::default() };
+    let error = client.access().set_role(role).await.unwrap_err();
+    assert!(error.to_string().contains("naming groups needs feature level 7"), "{error}");
+}
+
+#[tokio::test]
 async fn an_old_cluster_is_rejected_unless_the_client_accepts_any_release() {
     for (release, level) in [("0.5.0", 5), ("0.6.0", 5), ("0.1.0", 1)] {
         let old = Fake::start(Log::default(), Fault::Release(release, level)).await;
