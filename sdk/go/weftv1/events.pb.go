@@ -25,7 +25,7 @@ const (
 type Partitioner int32
 
 const (
-	// Selects the default, WEFT.
+	// Selects MURMUR2 in `CreateTopicRequest`. Everywhere else, it means WEFT.
 	Partitioner_PARTITIONER_UNSPECIFIED Partitioner = 0
 	// The jump consistent hash of XXH3-64(key).
 	Partitioner_PARTITIONER_WEFT Partitioner = 1
@@ -712,7 +712,7 @@ type CreateTopicRequest struct {
 	DedupWindowMs uint32 `protobuf:"varint,50,opt,name=dedup_window_ms,json=dedupWindowMs,proto3" json:"dedup_window_ms,omitempty"`
 	// The retention policy. If absent, events are kept forever.
 	Retention *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
-	// The function that maps keys to partitions. It cannot be changed later. Defaults to WEFT.
+	// The function that maps keys to partitions. It cannot be changed later. Defaults to MURMUR2.
 	Partitioner Partitioner `protobuf:"varint,130,opt,name=partitioner,proto3,enum=weft.v1.Partitioner" json:"partitioner,omitempty"`
 	// See `Topic.kafka_settings`: at most 4 KiB in total.
 	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`

@@ -19,6 +19,8 @@ const WORKSPACE_ONLY: &[(&str, &[&str])] = &[
     // For tests and the simulator.
     ("tokio", &["test-util"]),
     ("weft-proto", &["default"]),
+    // For the end-to-end checks, through lzma-rust2.
+    ("sha2", &["alloc", "default", "oid"]),
 ];
 /// The feature with which any of Weft's own crates exports its test fixtures.
 const FIXTURES_FEATURE: &str = "testing";

@@ -246,7 +246,7 @@ export type CreateTopicRequest = Message<"weft.v1.CreateTopicRequest"> & {
   retention?: Retention | undefined;
 
   /**
-   * The function that maps keys to partitions. It cannot be changed later. Defaults to WEFT.
+   * The function that maps keys to partitions. It cannot be changed later. Defaults to MURMUR2.
    *
    * @generated from field: weft.v1.Partitioner partitioner = 130;
    */
@@ -4094,7 +4094,7 @@ export const EpochFrameSchema: GenMessage<EpochFrame> = /*@__PURE__*/
  */
 export enum Partitioner {
   /**
-   * Selects the default, WEFT.
+   * Selects MURMUR2 in `CreateTopicRequest`. Everywhere else, it means WEFT.
    *
    * @generated from enum value: PARTITIONER_UNSPECIFIED = 0;
    */
