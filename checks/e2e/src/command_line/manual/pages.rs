@@ -126,8 +126,8 @@ first=$(broken_off); second=$(broken_off)"#,
             ("31457281", "1048577"),
             ("31457280", "1048576"),
             ("localhost:7410", "$NODE"),
-            // No scanner is running, so the request waits until its timeout.
-            ("timeout=30s", "timeout=100ms"),
+            // No scanner is running, so the request fails at its timeout.
+            ("timeout=30s'", "timeout=100ms' --no-fail -o /dev/null -w '%{http_code}' | grep -x 504"),
         ],
         after: "cmp saved.pdf report.pdf; cmp other.pdf report.pdf
 for id in $first $second; do curl $NODE/v1/files/$id | cmp - film.mp4; done",
