@@ -69,7 +69,8 @@ pub(super) fn first_producer(request: &ProduceRequest) -> Option<BatchProducer> 
     batches.find_map(|data| BatchProducer::peek(data.records.as_deref()?))
 }
 
-/// Asks the coordinator for the error of the batches that found no open transaction.
+/// Asks the coordinator for the error of the batches that found no open transaction, or were out of sequence. A late request can
+/// reopen an aborted transaction on a partition, which then rejects the fenced producer's batches for their sequence numbers.
 pub(super) async fn explain_rejections(
     context: &RequestContext,
     transactional_id: &str,
@@ -77,14 +78,18 @@ pub(super) async fn explain_rejections(
     response: &mut ProduceResponse,
 ) {
     let partitions = response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
-    let rejected: Vec<_> = partitions.filter(|it| it.error_code == ErrorCode::INVALID_PRODUCER_EPOCH).collect();
+    let unexplained = [ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER];
+    let rejected: Vec<_> = partitions.filter(|it| unexplained.contains(&it.error_code)).collect();
     if rejected.is_empty() {
         return;
     }
     let Ok(session) = session(context, transactional_id, producer.id, producer.epoch) else { return };
     let code = produce_code(rejected_write_code(context, session, context.version >= 11).await);
+    let is_session_valid = matches!(code, ErrorCode::TRANSACTION_ABORTABLE | ErrorCode::INVALID_TXN_STATE);
     for partition in rejected {
-        partition.error_code = code;
+        if !is_session_valid || partition.error_code == ErrorCode::INVALID_PRODUCER_EPOCH {
+            partition.error_code = code;
+        }
     }
 }
 
