@@ -30,8 +30,9 @@ pub fn owner_of(view: &ClusterView, caller: &Caller, instance: &InstanceRecord) 
 /// Returns why an instance must be removed, if its owner could not register it again. A credential's expiry is no reason.
 pub fn revocation(view: &ClusterView, instance: &InstanceRecord) -> Option<String> {
     let InstanceOwner { principal, groups, token } = instance.owner.as_deref()?;
-    if view.registry.is_revoked(token) {
-        return Some(format!("the token {token} of {principal} was revoked"));
+    // A rotation replaces a token, but not its identity.
+    if view.registry.is_revoked(token) && !view.registry.tokens().any(|other| other.principal == *principal) {
+        return Some(format!("the token {token} of {principal} was revoked, and it has no other"));
     }
     let claims = Claims { groups: groups.clone(), until: Millis(i64::MAX), ..Claims::default() };
     let owner = Caller::authenticated(principal, Credential::Claims(Arc::new(claims)));

@@ -1,4 +1,4 @@
-//! Instances without a lease end with the token or the permission that registered them.
+//! Instances without a lease end with the last token or the permission of the identity that registered them.
 
 use std::time::Duration;
 
@@ -36,13 +36,15 @@ async fn revocations(shared: WorkloadContext) -> turmoil::Result {
     shared.phase.send_replace(Phase::Storm);
     let allows = vec![Permission::Serve.into()];
     admin.access().set_role(Role { name: ROLE.into(), allows, ..Role::default() }).await?;
-    let leaked = register(&shared, &admin, "ann", ROLE, 9001).await?;
-    register(&shared, &admin, "ann", ROLE, 9002).await?;
+    let only = register(&shared, &admin, "eve", ROLE, 9001).await?;
+    let rotated = register(&shared, &admin, "ann", ROLE, 9002).await?;
+    admin.access().create_token("ann", Vec::new(), None).await?;
     register(&shared, &admin, "bob", ROLE, 9003).await?;
     let of_operator = register(&shared, &admin, "operator", "admin", 9004).await?;
     assert_eq!(ports(&admin).await?, [9001, 9002, 9003, 9004]);
 
-    admin.access().revoke_token(&leaked, false).await?;
+    admin.access().revoke_token(&only, false).await?;
+    admin.access().revoke_token(&rotated, false).await?;
     admin.access().revoke_token(&of_operator, false).await?;
     assert_eq!(ports(&admin).await?, [9002, 9003, 9004]);
     admin.access().revoke(ROLE, "bob").await?;
@@ -51,6 +53,6 @@ async fn revocations(shared: WorkloadContext) -> turmoil::Result {
 }
 
 #[test]
-fn instances_end_with_their_token_or_permission_unless_an_administrator_registered_them() {
+fn instances_end_with_their_last_token_or_permission_unless_an_administrator_registered_them() {
     run_scenario(Plan { enforces_access: true, ..Plan::calm(609) }, revocations);
 }
