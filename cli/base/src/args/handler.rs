@@ -23,6 +23,9 @@ pub enum Handler {
         topic: String,
         /// Consumer group name.
         group: String,
+        /// Unbind even if visitors of a public service can then call the handler's path. Default: ask, or fail without a terminal.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// List handlers (push subscriptions) and their state.
     List {
