@@ -120,6 +120,14 @@ pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) ->
         RoleCommand::Set { name, allow, mut namespaces, topics, services, methods, groups, trial } => {
             if namespaces.is_empty() {
                 namespaces.push(target.namespace.clone());
+                // All namespaces share the names of roles, so this may be another team's.
+                let existing = access.roles().await?.into_iter().find(|role| role.name == name);
+                if let Some(existing) = existing.filter(|role| role.namespaces != namespaces && name != "admin") {
+                    let existing = existing.namespaces.join(", ");
+                    return Err(Failure::invalid(format!(
+                        "role {name} exists for the namespaces {existing}; choose another name, or pass --in to change it"
+                    )));
+                }
             }
             let allows = allow.into_iter().map(|permission| to_sdk_permission(permission).into()).collect();
             let role =

@@ -53,6 +53,8 @@ pub(super) struct Definition {
     pub(super) kind: &'static Kind,
     /// Empty for a kind without namespaces.
     pub(super) namespace: String,
+    /// The namespace of its document.
+    pub(super) default_namespace: String,
     pub(super) resource: Box<dyn Resource>,
     pub(super) source: Rc<Source>,
     table: Setting,
@@ -277,7 +279,14 @@ fn definition(
     rules: NamespaceRules<'_>,
 ) -> Result<Definition, SettingError> {
     let (namespace, resource) = (kind.read)(&table)?;
-    let mut definition = Definition { kind, namespace, resource, source: source.clone(), table };
+    let mut definition = Definition {
+        kind,
+        namespace,
+        default_namespace: default_namespace.to_owned(),
+        resource,
+        source: source.clone(),
+        table,
+    };
     if kind.has_namespace() {
         let name = if definition.namespace.is_empty() { default_namespace } else { &definition.namespace };
         let setting = definition.own_namespace().unwrap_or(&definition.table);

@@ -76,7 +76,11 @@ impl Plan {
                 let registry = plan.registry.clone();
                 let mut context = PlanContext {
                     registry: &registry,
-                    namespace: &definition.namespace,
+                    namespace: if definition.kind.has_namespace() {
+                        &definition.namespace
+                    } else {
+                        &definition.default_namespace
+                    },
                     directory: &definition.source.directory,
                     now: registry.log_time(),
                     schedule_interval_ms_min: snapshot.schedule_interval_ms_min,

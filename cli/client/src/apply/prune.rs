@@ -71,7 +71,14 @@ pub(super) fn omitted(manifest: &Manifest, registry: &State, rules: &PruneRules)
     }
     if rules.includes_roles && (manifest.kinds.contains(ROLES) || rules.only.is_some()) {
         for role in registry.roles().filter(|role| role.name != ADMIN) {
-            pruner.delete(object(ROLES, "", &role.name), Command::DeleteRole(DeleteRole { name: role.name.clone() }));
+            let id = object(ROLES, "", &role.name);
+            let is_in_scope = manifest.namespaces.is_empty()
+                || role.namespaces.iter().all(|namespace| manifest.namespaces.contains(namespace));
+            if is_in_scope || rules.only.is_some() {
+                pruner.delete(id, Command::DeleteRole(DeleteRole { name: role.name.clone() }));
+            } else if !pruner.defined.contains(&id) {
+                pruner.keep(&id, "it applies to namespaces that the files do not name");
+            }
         }
     }
     pruner.omitted

@@ -46,6 +46,7 @@ pub(super) trait Resource {
 pub(super) struct PlanContext<'a> {
     /// The registry with the changes of all earlier entries.
     pub(super) registry: &'a State,
+    /// The entry's namespace or, for a role, that of its document.
     pub(super) namespace: &'a str,
     /// The directory that paths in the file are relative to.
     pub(super) directory: &'a Path,

@@ -1,5 +1,6 @@
 //! The `[[roles]]` entries of a file, with their grants.
 
+use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 use weft_cluster_registry::registry::{ADMIN, State};
 use weft_declarative::syntax::{Choice, Flag, List, Text};
 use weft_declarative::{Entries, Fields, Section, write_section};
@@ -7,7 +8,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{GrantRole, SetRole};
 use weft_proto::v1::{Error, Grant, Permission, Role};
 
-use super::resource::{PlanContext, Resource};
+use super::resource::{PlanContext, Resource, invalid};
 
 const PERMISSIONS: Choice = Choice(&[
     ("publish", Permission::Publish as i32),
@@ -72,6 +73,14 @@ impl Resource for RoleEntry {
     fn commands(&self, context: &mut PlanContext<'_>) -> Result<Vec<Command>, Error> {
         let name = &self.role.name;
         let current = context.registry.role(name).map(|role| RoleEntry::of(context.registry, role)).unwrap_or_default();
+        let is_ambiguous = self.role.namespaces.is_empty() && context.namespace != NAMESPACE_DEFAULT;
+        if is_ambiguous && name != ADMIN && current.role.namespaces != [NAMESPACE_DEFAULT] {
+            let namespace = context.namespace;
+            return Err(invalid(format!(
+                "a role does not take the file's namespace; add namespaces = [\"{namespace}\"]"
+            )));
+        }
+
         let mut commands = Vec::new();
         if self.role != current.role {
             commands.push(Command::SetRole(SetRole { role: Some(self.role.clone()) }));
