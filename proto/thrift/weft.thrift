@@ -251,8 +251,8 @@ struct Topic {
   /** Maximum size of an event in bytes: at most 8 MiB. Defaults to 1 MiB. */
   3: i32 event_bytes_max,
   /**
-   * Deduplication window, within which an event with the same ID is not stored again: at most one day. 0 disables
-   * deduplication. */
+   * Deduplication window, within which an event with the same ID is not stored again: at most one day. 0 means
+   * none, but selects the default of 2 minutes in createTopic. Disable it with configureTopic. */
   4: i32 dedup_window_ms,
   /** Creation time. Set by Weft and ignored by createTopic. */
   5: i64 created_ms,
@@ -693,7 +693,7 @@ service Weft {
   Topic configureTopic(1: string topic, 2: i32 dedup_window_ms) throws (1: WeftError error),
   /**
    * Raises a topic's partition count to `total`. Most keys then map to another partition. Fails if the topic is
-   * compacted, deduplicates or stores files. */
+   * compacted or stores files. */
   Topic addPartitions(1: string topic, 2: i32 total) throws (1: WeftError error),
   /** Deletes the events of a partition before an offset, or all of them with -1. Returns the first retained offset. */
   i64 truncateTopic(1: string topic, 2: i32 partition, 3: i64 before_offset) throws (1: WeftError error),

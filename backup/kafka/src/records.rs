@@ -190,7 +190,7 @@ impl<'a> CommittedRecords<'a> {
             self.finish_batch()?;
         }
         if bare_event(&record).is_none_or(|event| self.packer.push_bare(event).is_err()) {
-            let event = to_event(record, &self.limits);
+            let event = to_event(record, &self.limits, true);
             let event = event.map_err(|error| ConvertError::Event(error.message))?;
             if self.packer.push(&event, 0).is_err() {
                 self.finish_batch()?;

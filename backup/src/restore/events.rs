@@ -47,6 +47,8 @@ pub(super) async fn copy(
         partitions: settings.partitions,
         event_bytes_max: settings.event_bytes_max,
         partitioner,
+        // The topic gets its window with its other settings, after its events.
+        dedup_window_ms: Some(0),
         ..CreateTopicRequest::default()
     };
     let create = || topics.create_from(request.clone());

@@ -136,7 +136,7 @@ fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
     if topic.event_bytes_max != event_bytes_max {
         requested.push(format!("--event-bytes-max {event_bytes_max} instead of {}", topic.event_bytes_max));
     }
-    if topic.dedup_window_ms != dedup_window_ms {
+    if dedup_window_ms.is_some_and(|window_ms| window_ms != topic.dedup_window_ms) {
         requested.push("a different deduplication window".to_owned());
     }
     if topic.retention != weft_cluster_base::retention::changed(None, retention) {
@@ -410,13 +410,13 @@ mod tests {
             )
         };
         let all = Retention::default();
-        assert_eq!(differs(&topic, 4, 1 << 20, 0, all), "");
-        assert!(differs(&topic, 8, 1 << 20, 0, all).ends_with("you requested 8 partitions"));
-        assert!(differs(&topic, 4, 1 << 20, 5, all).contains("a different deduplication window"));
+        assert_eq!(differs(&topic, 4, 1 << 20, None, all), "");
+        assert!(differs(&topic, 8, 1 << 20, None, all).ends_with("you requested 8 partitions"));
+        assert!(differs(&topic, 4, 1 << 20, Some(5), all).contains("a different deduplication window"));
         let week = Retention { age_ms: Some(7 * 86_400_000), ..all };
-        assert!(differs(&topic, 4, 1 << 20, 0, week).contains("different retention"));
+        assert!(differs(&topic, 4, 1 << 20, None, week).contains("different retention"));
         assert!(
-            differs(&topic, 8, 1, 0, Retention::default())
+            differs(&topic, 8, 1, None, Retention::default())
                 .contains("8 partitions and --event-bytes-max 1 instead of 1048576")
         );
     }

@@ -90,7 +90,7 @@ pub fn create_topic(request: CreateTopicRequest) -> Result<CreateTopicRequest, E
     let partitions = or_default(request.partitions, limits::PARTITIONS_DEFAULT);
     let event_bytes_max = or_default(request.event_bytes_max, limits::EVENT_BYTES_DEFAULT);
     names::check_topic_sizes(partitions, event_bytes_max).map_err(invalid)?;
-    names::check_dedup_window(request.dedup_window_ms).map_err(invalid)?;
+    names::check_dedup_window(request.dedup_window_ms()).map_err(invalid)?;
     retention::check(&request.retention.unwrap_or_default()).map_err(invalid)?;
     // In the registry, 0 means WEFT, so the default is stored explicitly.
     let partitioner = if request.partitioner == 0 { Partitioner::Murmur2 as i32 } else { request.partitioner };

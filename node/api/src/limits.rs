@@ -7,7 +7,7 @@ use weft_batch::{
 use weft_cluster_events::delivery::ASIDE_EVENTS_MAX;
 use weft_cluster_events::outputs::{ACK_OUTPUT_BYTES_MAX, ACK_OUTPUTS_MAX, FRAME_OUTPUTS_MAX};
 use weft_cluster_events::shard::{
-    AWAITED_MAX, DELAYED_EVENTS_MAX, PRODUCERS_PER_PARTITION_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX,
+    AWAITED_MAX, DELAYED_EVENTS_MAX, PRODUCERS_PER_PARTITION_MAX, REDRIVE_BYTES_MAX, RESULT_BYTES_MAX, SEEN_IDS_MAX,
 };
 use weft_cluster_registry::registry::limits::SLOTS_MAX;
 use weft_cluster_registry::registry::limits::{
@@ -132,6 +132,7 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
     ("headers_bytes_max", HEADERS_BYTES_MAX as u64, "All names and values in an event's `headers`"),
     ("raw_headers_max", RAW_HEADERS_MAX as u64, "Entries in an event's `raw_headers`"),
     ("delayed_events_max", DELAYED_EVENTS_MAX as u64, "Pending delayed events per shard"),
+    ("dedup_ids_max", SEEN_IDS_MAX as u64, "Event IDs within their deduplication window, per shard"),
 ];
 
 /// The subject and value of each limit on the contents of a cluster.

@@ -24,8 +24,8 @@ pub fn bare_event<'a>(record: &Record<'a>) -> Option<BareEvent<'a>> {
 /// Returns the record's event, checked against the limits.
 ///
 /// Headers are stored in the most convenient form that fits. The last one adds only a few bytes, so a record is limited by its own
-/// size.
-pub fn to_event(record: Record<'_>, topic: &TopicRecord) -> Result<Event, Error> {
+/// size. Without `takes_id`, `ce_id` remains an ordinary header.
+pub fn to_event(record: Record<'_>, topic: &TopicRecord, takes_id: bool) -> Result<Event, Error> {
     let key = record.key.unwrap_or_default();
     let is_tombstone = !key.is_empty() && record.value.is_none();
     let mut base = Event {
@@ -45,9 +45,8 @@ pub fn to_event(record: Record<'_>, topic: &TopicRecord) -> Result<Event, Error>
         return check(&base).map(|()| base);
     }
 
-    // On a deduplicating topic, an event with an ID needs a batch of its own, but a Kafka batch cannot be split.
     let mut event = base.clone();
-    read_headers(&record.headers, topic.dedup_window_ms == 0, &mut event);
+    read_headers(&record.headers, takes_id, &mut event);
     if check(&event).is_ok() {
         return Ok(event);
     }

@@ -97,6 +97,7 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
         Request::Ticket(query) => {
             Response::Ticket(shards.ticket(&Caller::from_wire(query.caller.clone()), query).await?)
         }
+        Request::FindIds(query) => Response::FindIds(shards.find_ids(query).await?),
         Request::FinishEvent(finish) => {
             let request = finish.request.unwrap_or_default();
             handlers.finish_here(&Caller::from_wire(finish.caller), request, finish.outputs).await.map(|()| done)?

@@ -11,7 +11,7 @@ use weft_cluster_events::rejections::{
     bad_batch, check_replacement, check_writable, delay_too_long, delay_with_handled, disk_full, invalid, keyless,
     overloaded,
 };
-use weft_cluster_events::shard::{Appended, DELAY_MS_MAX, SkippedEvents, is_output_producer, is_shard};
+use weft_cluster_events::shard::{Appended, DELAY_MS_MAX, EventId, SkippedEvents, is_output_producer, is_shard};
 use weft_cluster_registry::registry::continues_topic;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{Awaited, ForwardAppend, TopicRecord};
@@ -31,6 +31,7 @@ pub(super) fn append(replica: &Arc<ShardReplica>, append: ForwardAppend, group: 
         return Err(disk_full(&view, replica.shard));
     }
     let (partition, batch) = check(&view, replica, &append)?;
+    check_ids(&append, batch.as_ref().map_or(0, Batch::count))?;
     let bytes = append.packed.len();
     let accepted = append.ack() == Ack::Accepted;
     let awaited = (append.ack() == Ack::Handled).then_some(Awaited { groups: append.groups });
@@ -60,6 +61,7 @@ pub(super) fn append(replica: &Arc<ShardReplica>, append: ForwardAppend, group: 
         plain_bytes,
         awaited,
         dedup_delayed,
+        ids: append.ids.map(Box::new),
         sequencing: append.sequencing,
         skipped,
         condition,
@@ -128,7 +130,9 @@ fn check(
     }
     check_writable(view, topic, header, append.ack())?;
     check_times(replica, &batch)?;
-    check_ids(topic, &batch)?;
+    if append.ids.is_none() {
+        check_ids_alone(topic, &batch)?;
+    }
     check_keys(topic, &batch)?;
     check_delay(replica, topic, append, &batch)?;
     Ok((partition, Some(batch)))
@@ -140,6 +144,16 @@ fn check_skipped(append: &ForwardAppend, batch: Option<&Batch>) -> Result<(), Er
         return Err(invalid("the list of skipped events does not match the batch"));
     }
     Ok(())
+}
+
+/// Replicas stop at an entry whose IDs do not fit their batch.
+fn check_ids(append: &ForwardAppend, count: u32) -> Result<(), Error> {
+    match &append.ids {
+        Some(ids) if EventId::from_proto(ids, count).is_none() => {
+            Err(invalid("the list of event IDs does not match the batch"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn check_times(replica: &ShardReplica, batch: &Batch) -> Result<(), Error> {
@@ -181,17 +195,14 @@ fn check_replacements(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     Ok(())
 }
 
-/// On a deduplicating topic, an event with an ID must be alone in an uncompressed batch.
-///
-/// A batch has one receipt, so it cannot mix new events with duplicates. Every replica reads the ID when it applies the
-/// batch, so the batch must not be compressed.
-fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
+/// At feature level 6, an event with an ID must be alone in an uncompressed batch if its topic deduplicates.
+fn check_ids_alone(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     let is_plain = batch.header().compression == Compression::None;
     // Outputs may have been packed before the topic began to deduplicate, and cannot be rejected any more.
     if topic.dedup_window_ms == 0 || batch.count() == 1 && is_plain || is_output(batch) {
         return Ok(());
     }
-    match first_with_id(batch)? {
+    match EventId::read_all(batch).map_err(bad_batch)?.first().map(|id| id.index) {
         None => Ok(()),
         Some(index) => Err(caused_by(
             index,
@@ -207,13 +218,6 @@ fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
 
 fn is_output(batch: &Batch) -> bool {
     batch.header().producer.is_some_and(|producer| is_output_producer(producer.id))
-}
-
-/// Returns the index of the first event that has an ID.
-fn first_with_id(batch: &Batch) -> Result<Option<u32>, Error> {
-    let mut records = batch.records().map_err(bad_batch)?;
-    let named = records.find(|(_, record)| Event::decode(record.clone()).is_ok_and(|event| !event.id.is_empty()));
-    Ok(named.map(|(index, _)| index))
 }
 
 /// A compacted topic rejects events without a key, because compaction would never remove them. Dead letters, which a

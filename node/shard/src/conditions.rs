@@ -95,6 +95,7 @@ pub(super) fn tombstone_append(
         packed,
         awaited: None,
         dedup_delayed: false,
+        ids: None,
         sequencing: 0,
         condition: Some(Box::new(condition)),
         skipped: None,

@@ -11,6 +11,7 @@ use futures::future::{MaybeDone, maybe_done};
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors;
 use weft_cluster_base::ids::{Epoch, NodeId};
 use weft_cluster_events::rejections;
@@ -19,7 +20,7 @@ use weft_cluster_registry::registry;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::{BoxFuture, Stage};
 use weft_proto::internal::v1::{Append as AppendCommand, KafkaGroupError, ShardEntry, Skipped};
-use weft_proto::v1::{Ack as AckLevel, Error, ErrorCode, Receipt, RestoreProgress};
+use weft_proto::v1::{Ack as AckLevel, DuplicateEvent, Error, ErrorCode, Receipt, RestoreProgress};
 use weft_raft::{Command, CommittedProposal, Leadership, ProposeError, RaftReplica};
 
 use super::append_group::{AppendOutcome, Witnesses};
@@ -207,10 +208,13 @@ impl Owner {
         entry.log_time_ms = self.replica.log_time(previous).0;
         entry.rewinds_log_time = entry.log_time_ms < previous.0;
         entry.indexes_delayed = true;
+        entry.keeps_ids = view.registry.supports(Feature::BatchedIds);
         for work in &works {
             match work {
                 Work::Append(append) => {
                     self.topics.register(append.partition.topic, &self.replica.shared.metrics.by_topic, &view.registry);
+                    // The sender may know of the level before this node does.
+                    entry.keeps_ids |= append.ids.is_some();
                     entry.appends.push(AppendCommand {
                         topic: append.partition.topic.0,
                         partition: append.partition.index,
@@ -218,6 +222,7 @@ impl Owner {
                         accepted: append.reply.is_none(),
                         awaited: append.awaited.clone(),
                         dedup_delayed: append.dedup_delayed,
+                        ids: append.ids.as_deref().cloned(),
                         sequencing: append.sequencing,
                         verdict: append.condition.as_ref().map(|condition| condition.verdict),
                         skipped: append.skipped.as_deref().cloned(),
@@ -340,7 +345,8 @@ impl Round {
             return self.works.into_iter().for_each(|work| work.reject(&error));
         };
         let witnesses = Arc::new(Witnesses::new(view, &committed.fsynced));
-        let mut appends = outcome.appends.into_iter();
+        let mut appends = outcome.appends.into_iter().enumerate();
+        let mut duplicates = outcome.duplicates;
         let mut acks = outcome.acks.into_iter();
         let mut restores = outcome.restores.into_iter();
         let mut kafka_groups = outcome.kafka_groups.into_iter();
@@ -360,7 +366,8 @@ impl Round {
         for work in self.works {
             match work {
                 Work::Append(mut append) => {
-                    let result = appends.next().expect("an outcome for each append");
+                    let (index, result) = appends.next().expect("an outcome for each append");
+                    let duplicates = duplicates.remove(&index).unwrap_or_default();
                     if let AppendResult::Stored(stored) = &result {
                         metrics.batches.inc();
                         metrics.events.inc_by(u64::from(stored.count));
@@ -370,7 +377,7 @@ impl Round {
                     }
                     let skipped = append.skipped.take();
                     let failure = append.condition.take().and_then(|condition| condition.failure);
-                    append.answer(|| match receipt(result, skipped) {
+                    append.answer(|| match receipt(result, skipped, duplicates) {
                         Ok(appended) => Ok((appended, Some(witnesses.clone()))),
                         Err(error) => Err(explained(error, failure)),
                     });
@@ -399,7 +406,11 @@ impl Round {
 }
 
 /// Returns the response to an append, without its witnesses. `skipped` lists the events that the append itself skips.
-fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>) -> Result<Appended, Error> {
+fn receipt(
+    result: AppendResult,
+    mut skipped: Option<Box<Skipped>>,
+    duplicates: Vec<DuplicateEvent>,
+) -> Result<Appended, Error> {
     let (partition, offset, count, epoch, duplicate, ticket) = match result {
         AppendResult::Stored(stored) => (stored.partition, stored.base_offset, stored.count, stored.epoch, false, None),
         AppendResult::Duplicate { partition, base_offset, count, epoch, ticket, skipped: original } => {
@@ -415,6 +426,10 @@ fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>) -> Result<Ap
         }
         AppendResult::Refused(refusal) => return Err(to_error(refusal)),
     };
+    // A single event has no list of duplicates.
+    if let (0, [DuplicateEvent { receipt: Some(receipt), .. }]) = (count, &duplicates[..]) {
+        return Ok(Appended { receipt: receipt.clone(), skipped });
+    }
     let receipt = Receipt {
         partition: partition.index,
         offset: (ticket.is_none() && count > 0).then_some(offset.0),
@@ -426,6 +441,7 @@ fn receipt(result: AppendResult, mut skipped: Option<Box<Skipped>>) -> Result<Ap
         duplicate,
         ticket,
         handled: Vec::new(),
+        duplicates,
     };
     Ok(Appended { receipt, skipped })
 }

@@ -12,8 +12,8 @@ use weft_cluster_events::shard::Refusal;
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use weft_proto::internal::v1::{
-    AckCommand, Awaited, ExpireProducers, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent, OutputProgress,
-    RestoreCommand, Skipped, TimedCommands, TransactionCommand, TransactionResult, TrimPartition,
+    AckCommand, Awaited, BatchIds, ExpireProducers, KafkaGroupCommand, KafkaGroupError, OutboxRoute, OutboxSent,
+    OutputProgress, RestoreCommand, Skipped, TimedCommands, TransactionCommand, TransactionResult, TrimPartition,
 };
 use weft_proto::v1::{Error, RestoreProgress};
 
@@ -64,6 +64,8 @@ pub(super) struct Append {
     pub(super) awaited: Option<Awaited>,
     /// Whether replicas deduplicate the event even if it is delayed.
     pub(super) dedup_delayed: bool,
+    /// The IDs to deduplicate. `None` at feature level 6.
+    pub(super) ids: Option<Box<BatchIds>>,
     /// A `weft.internal.v1.Sequencing`.
     pub(super) sequencing: i32,
     /// Set for a conditional publish.
@@ -467,6 +469,7 @@ mod tests {
             plain_bytes: 0,
             awaited: None,
             dedup_delayed: false,
+            ids: None,
             sequencing: 0,
             condition: None,
             skipped: None,

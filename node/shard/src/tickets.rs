@@ -1,4 +1,6 @@
-//! Looks up and cancels delayed events by ticket or by ID.
+//! Looks up events by ID, and looks up and cancels delayed events by ticket or by ID.
+
+use std::sync::Arc;
 
 use prost::Message as _;
 use weft_batch::Batch;
@@ -6,8 +8,8 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Offset, PartitionId, TopicId};
 use weft_cluster_events::rejections;
-use weft_cluster_events::shard::{Ticket, TicketEnd, deduplication_key};
-use weft_proto::internal::v1::{AskTicket, TimedCommands};
+use weft_cluster_events::shard::{EventId, Ticket, TicketEnd, deduplication_key};
+use weft_proto::internal::v1::{AskTicket, FindIds, FindIdsAnswer, TimedCommands};
 use weft_proto::v1::{self, Error, ErrorCode, TicketState};
 
 use super::replica::ShardReplica;
@@ -17,6 +19,29 @@ use super::{ShardManager, timer};
 const SCAN_BYTES: usize = 64 << 10;
 
 impl ShardManager {
+    /// Returns the events of a batch whose IDs a partition has stored within its window, as its shard leader.
+    ///
+    /// # Errors
+    ///
+    /// `NOT_OWNER`, or `INVALID_ARGUMENT` if the IDs are malformed.
+    pub async fn find_ids(&self, request: FindIds) -> Result<FindIdsAnswer, Error> {
+        let id = PartitionId { topic: TopicId(request.topic), index: request.partition };
+        let ids = EventId::from_proto(&request.ids.unwrap_or_default(), u32::MAX);
+        let ids = ids.ok_or_else(|| rejections::invalid("the list of event IDs is malformed"))?;
+        let replica = self.confirmed_leader(id).await?;
+        let state = replica.state();
+        let now = replica.log_time(state.shard.log_time());
+        Ok(FindIdsAnswer { duplicates: state.shard.find_ids(id, &ids, now) })
+    }
+
+    /// Returns the replica of a partition once it has applied all commits before the call.
+    async fn confirmed_leader(&self, id: PartitionId) -> Result<Arc<ShardReplica>, Error> {
+        let shard = self.inner.shared.view().shard_of(id);
+        let replica = shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))?;
+        replica.confirm().await?;
+        Ok(replica)
+    }
+
     /// Returns the status of a delayed event as its shard leader. If requested, cancels it unless it is already published.
     ///
     /// # Errors
@@ -24,9 +49,7 @@ impl ShardManager {
     /// `NOT_FOUND`, `NOT_OWNER`, or `OUTCOME_UNKNOWN`, which is safe to retry.
     pub async fn ticket(&self, caller: &Caller, request: AskTicket) -> Result<v1::Ticket, Error> {
         let id = PartitionId { topic: TopicId(request.topic), index: request.partition };
-        let shard = self.inner.shared.view().shard_of(id);
-        let replica = shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))?;
-        replica.confirm().await?;
+        let replica = self.confirmed_leader(id).await?;
         let tickets = match <[u8; 16]>::try_from(&request.id_key[..]) {
             Ok(key) => Box::pin(tickets_with_id(&replica, id, u128::from_le_bytes(key))).await?,
             Err(_) => vec![request.ticket],

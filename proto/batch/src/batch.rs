@@ -265,6 +265,39 @@ impl Batch {
         part.freeze()
     }
 
+    /// Returns the batch without the events at `indexes`, which are sorted, or `None` if no event remains.
+    ///
+    /// The result is not compressed, because replicas must store the same bytes whatever their versions of the codecs.
+    ///
+    /// # Errors
+    /// See [`Batch::plain`].
+    pub fn without(&self, indexes: &[u32]) -> Result<Option<Batch>, BatchError> {
+        let mut bytes = vec![0; HEADER_BYTES];
+        let mut records = Vec::new();
+        let mut count = 0;
+        for (envelope, (index, record)) in self.envelopes().zip(self.records()?) {
+            if indexes.binary_search(&index).is_err() {
+                bytes.extend_from_slice(&envelope.write());
+                records.extend_from_slice(&record);
+                count += 1;
+            }
+        }
+        if count == 0 {
+            return Ok(None);
+        }
+
+        bytes.append(&mut records);
+        let header = Header {
+            len: u32::try_from(bytes.len()).expect("at most BATCH_BYTES_MAX"),
+            body_crc: crc32c::crc32c(&bytes[HEADER_BYTES..]),
+            compression: Compression::None,
+            count,
+            ..self.header
+        };
+        bytes[..HEADER_BYTES].copy_from_slice(&header.write());
+        Batch::parse(bytes.into()).map(Some)
+    }
+
     /// Encodes the header with the shard's fields filled in. The stored batch is this header followed by
     /// [`Batch::body`].
     pub fn stamp(&self, stamp: Stamp) -> Bytes {

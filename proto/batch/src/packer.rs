@@ -22,7 +22,7 @@ pub struct Limits {
     pub batch_events: usize,
     /// Bytes of one encoded event.
     pub event_bytes: usize,
-    /// Packs each event with an ID into an uncompressed batch of its own, as deduplicating topics require.
+    /// Packs each event with an ID into an uncompressed batch of its own, as deduplicating topics require at feature level 6.
     pub ids_alone: bool,
     /// Applied only if it makes the records smaller. All limits apply to uncompressed sizes.
     pub compression: Compression,

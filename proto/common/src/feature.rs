@@ -146,4 +146,8 @@ features! {
     LocalTargetRules = 7,
     /// The registry stores the wanted replication factor, whatever the number of nodes.
     WantedReplication = 7,
+    /// Batches with several event IDs are deduplicated, no ID is evicted, and topics that deduplicate can gain partitions.
+    BatchedIds = 7,
+    /// The registry rejects a change that makes one route public in two namespaces.
+    ExclusivePublicRoutes = 7,
 }

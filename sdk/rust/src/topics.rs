@@ -60,7 +60,8 @@ impl Topics {
     ///
     /// See [`Topics::create`].
     pub async fn create_sized(&self, name: &str, partitions: u32, event_bytes_max: u32) -> Result<Topic, Error> {
-        self.create_with(name, partitions, event_bytes_max, Duration::ZERO).await
+        let name = name.to_owned();
+        self.create_from(CreateTopicRequest { name, partitions, event_bytes_max, ..Default::default() }).await
     }
 
     /// Creates a topic with a maximum event size and a deduplication window (see [`Topics::dedup_window`]).
@@ -93,7 +94,7 @@ impl Topics {
         retention: Retention,
     ) -> Result<Topic, Error> {
         let name = name.to_owned();
-        let dedup_window_ms = u32::try_from(dedup_window.as_millis()).unwrap_or(u32::MAX);
+        let dedup_window_ms = Some(u32::try_from(dedup_window.as_millis()).unwrap_or(u32::MAX));
         let retention = (retention != Retention::default()).then_some(retention);
         let request =
             CreateTopicRequest { name, partitions, event_bytes_max, dedup_window_ms, retention, ..Default::default() };
@@ -123,7 +124,7 @@ impl Topics {
         self.client.rpc_once("create a topic", request, create).await
     }
 
-    /// Sets a topic's deduplication window. Zero, the default, disables deduplication.
+    /// Sets a topic's deduplication window. The default is 2 minutes, and zero disables deduplication.
     ///
     /// An event with the same `source` and `id` as one stored in the same partition within the window is not stored
     /// again, and gets the original receipt. Each shard remembers at most 100,000 IDs. Reopen existing producers after
@@ -173,7 +174,7 @@ impl Topics {
     ///
     /// - `UnknownTopic` if the topic does not exist.
     /// - `InvalidArgument` if `count` is below the current count.
-    /// - `FailedPrecondition` if the topic is compacted, deduplicates or stores files.
+    /// - `FailedPrecondition` if the topic is compacted or stores files.
     ///
     /// # Examples
     ///

@@ -16,6 +16,7 @@ mod commands;
 mod compaction;
 mod compression;
 mod dead_letters;
+mod deduplication;
 mod drain;
 mod durable_calls;
 mod edges;

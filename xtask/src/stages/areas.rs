@@ -35,7 +35,7 @@ pub(super) const KUBERNETES: &str = "faults --only kubernetes-services";
 /// What `cargo xtask test` runs: a sample of the simulation, and one short check with a real client for each protocol and SDK.
 pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
-    scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
+    scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters deduplication drain edges event_batches \
                 failing_instances feeds filters host http instances isolation kafka key_expiry key_value loops observers old_disks outputs overload \
                 owned_serial prefetch probing proposals quotas registry_leader repair requests restores retention schemas services shared_producers \
                 slot_watch slow sockets splits stale_reads survivors timers transfers transport truncation upgrades",
@@ -81,7 +81,7 @@ pub(super) const AREAS: &[Area] = &[
     // Events.
     Area {
         paths: &["node/shard", "cluster/events"],
-        scenarios: "added_partitions combinations compaction dead_letters event_batches feeds filters groups kafka key_expiry key_value observers outputs prefetch \
+        scenarios: "added_partitions combinations compaction dead_letters deduplication event_batches feeds filters groups kafka key_expiry key_value observers outputs prefetch \
                     restores retention proposals shared_producers survivors timers transfers truncation work",
         seeds: true,
         checks: &["behaviour", FLIGHTS],
@@ -89,7 +89,7 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area {
         paths: &["node/broker"],
-        scenarios: "added_partitions compression dead_letters event_batches feeds groups observers prefetch quotas requests schemas uploads work",
+        scenarios: "added_partitions compression dead_letters deduplication event_batches feeds groups observers prefetch quotas requests schemas uploads work",
         checks: &["behaviour"],
         ..NONE
     },

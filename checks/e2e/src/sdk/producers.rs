@@ -199,9 +199,9 @@ pub(super) async fn recreated_topic(suite: &Suite, client: &DriverClient<'_>) ->
     log.check_stored(&suite.admin, topic).await
 }
 
-/// A delayed event and events with IDs are published among ordinary ones.
+/// A delayed event and events with IDs are published among ordinary ones, to a topic with the default window.
 pub(super) async fn delay_and_deduplication(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
-    let topic = client.create_topic(json!({ "partitions": 1, "dedup_window_ms": 60_000 })).await?;
+    let topic = client.create_topic(json!({ "partitions": 1 })).await?;
     let delayed = json!({ "data": encoded("delayed"), "delay_ms": 3_600_000 });
     let named = json!({ "data": encoded("named"), "id": "17", "source": "shop" });
     let events = [event("", "first"), delayed, named.clone(), event("", "second"), named];
@@ -210,5 +210,17 @@ pub(super) async fn delay_and_deduplication(_: &Suite, client: &DriverClient<'_>
     ensure!(receipts[4]["duplicate"] == true && receipts[2]["duplicate"] != true, "wrong duplicates: {receipts:?}");
     let offsets = [0, 2, 3, 4].map(|index| position(&receipts[index]).1);
     ensure!(offsets == [0, 1, 2, 1], "the offsets are {offsets:?}");
+
+    // Enough events to share batches, in which new IDs alternate with repeated ones.
+    let numbered = |number: u64| json!({ "data": encoded("numbered"), "id": number.to_string() });
+    let even: Vec<_> = (0..50).map(|number| numbered(2 * number)).collect();
+    client.publish(topic, &even).await?;
+    let all: Vec<_> = (0..100).map(numbered).collect();
+    for (number, receipt) in (0..).zip(client.publish(topic, &all).await?) {
+        let is_repeated = number % 2 == 0;
+        let offset = if is_repeated { 3 } else { 53 } + number / 2;
+        let is_right = position(&receipt).1 == offset && (receipt["duplicate"] == true) == is_repeated;
+        ensure!(is_right, "event {number} should be at offset {offset}, but has the receipt {receipt}");
+    }
     Ok(())
 }

@@ -31,7 +31,7 @@ pub(super) struct Command {
     pub(super) offset: Option<u64>,
     pub(super) compacted: bool,
     pub(super) event_bytes_max: u32,
-    pub(super) dedup_window_ms: u32,
+    pub(super) dedup_window_ms: Option<u32>,
     pub(super) partitioner: String,
     pub(super) group: String,
     pub(super) ack_deadline_ms: Option<u32>,

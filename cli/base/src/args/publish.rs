@@ -43,7 +43,7 @@ pub struct Publish {
     /// partitions without order.
     #[arg(long, conflicts_with_all = ["csv", "json_lines"])]
     pub key: Option<String>,
-    /// Event ID. A topic with --dedup-window stores each ID once, so the command can be repeated safely. Default: none.
+    /// Event ID. Stored once within the topic's --dedup-window, so the command can be repeated safely. Default: none.
     #[arg(long, conflicts_with_all = ["csv", "json_lines", "lines"], value_parser = NonEmptyStringValueParser::new())]
     pub id: Option<String>,
     /// Publish only if the key's value has this offset (compare-and-set). Requires a compacted topic.
@@ -104,7 +104,7 @@ pub struct Publish {
     /// Default: no delay.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub deliver_at: Option<i64>,
-    /// With --delay or --deliver-at: replace the waiting event with the same key and ID. The topic needs a --dedup-window.
+    /// With --delay or --deliver-at: replace the waiting event with the same key and ID.
     #[arg(long)]
     pub replace: bool,
     /// Time to live, such as 1h, in whole seconds. Consumer groups skip older events, and a compacted topic deletes

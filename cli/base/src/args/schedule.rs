@@ -92,7 +92,7 @@ pub enum Event {
     },
     /// Cancel a delayed event by its event ID.
     ///
-    /// The topic needs a --dedup-window. Exits with status 1 if no event with this ID is waiting.
+    /// Exits with status 1 if no event with this ID is waiting.
     #[command(after_help = "Example:\n  weft event cancel reminders cart-7")]
     Cancel {
         /// Topic name.

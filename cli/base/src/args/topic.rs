@@ -25,9 +25,9 @@ pub enum Topic {
         #[arg(long)]
         if_not_exists: bool,
         /// Deduplication window, up to 1d. An event is dropped if an event with the same ID was stored within this
-        /// time. 0s disables deduplication.
-        #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_ms)]
-        dedup_window: u32,
+        /// time. 0s disables deduplication. Default: 2m.
+        #[arg(long, value_name = "TIME", value_parser = parse_ms)]
+        dedup_window: Option<u32>,
         /// Function that maps keys to partitions; the default, murmur2, is Kafka's. Cannot be changed later.
         #[arg(long, value_enum)]
         partitioner: Option<PartitionerName>,

@@ -31,7 +31,7 @@ async fn send(client: &Client, plan: &Plan, command: Command) -> Result<(), Fail
                 namespace: create.namespace,
                 partitions: create.partitions,
                 event_bytes_max: create.event_bytes_max,
-                dedup_window_ms: create.dedup_window_ms,
+                dedup_window_ms: Some(create.dedup_window_ms),
                 retention: create.retention,
                 partitioner,
                 kafka_settings: create.kafka_settings,

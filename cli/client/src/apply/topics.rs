@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use weft_cluster_base::retention;
 use weft_cluster_registry::registry::State;
-use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
+use weft_cluster_registry::registry::limits::{DEDUP_WINDOW_MS_DEFAULT, EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
 use weft_declarative::syntax::{Choice, Flag, Map, Milliseconds, Number, Optional, Size, Table, Text};
 use weft_declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;
@@ -27,7 +27,8 @@ pub(super) struct TopicEntry {
     partitioner: Option<i32>,
     /// `None` accepts the limit of an existing topic.
     event_bytes_max: Option<u32>,
-    dedup_window_ms: u32,
+    /// `None` accepts the window of an existing topic.
+    dedup_window_ms: Option<u32>,
     retention: RetentionEntry,
     /// Applications set these through Kafka's API, so `None` accepts those of an existing topic.
     kafka_settings: Option<BTreeMap<String, String>>,
@@ -39,7 +40,7 @@ impl Section for TopicEntry {
         fields.field("partitions", &mut self.partitions, &Optional(Number));
         fields.field("partitioner", &mut self.partitioner, &Optional(PARTITIONERS));
         fields.field("event_bytes_max", &mut self.event_bytes_max, &Optional(Size));
-        fields.field("dedup_window", &mut self.dedup_window_ms, &Milliseconds);
+        fields.field("dedup_window", &mut self.dedup_window_ms, &Optional(Milliseconds));
         fields.field("retention", &mut self.retention, &Table);
         fields.field("kafka_settings", &mut self.kafka_settings, &Optional(Map(Text)));
     }
@@ -76,7 +77,7 @@ impl TopicEntry {
             partitions: Some(record.partitions),
             partitioner: Some(record.partitioner).filter(|partitioner| *partitioner != PARTITIONER_DEFAULT),
             event_bytes_max: Some(record.event_bytes_max).filter(|bytes| *bytes != EVENT_BYTES_DEFAULT),
-            dedup_window_ms: record.dedup_window_ms,
+            dedup_window_ms: Some(record.dedup_window_ms).filter(|window_ms| *window_ms != DEDUP_WINDOW_MS_DEFAULT),
             retention: RetentionEntry {
                 age_ms: retention.age_ms(),
                 partition_bytes: retention.partition_bytes(),
@@ -124,7 +125,7 @@ impl Resource for TopicEntry {
                 name: self.name.clone(),
                 partitions: self.partitions.unwrap_or(PARTITIONS_DEFAULT),
                 event_bytes_max: self.event_bytes_max.unwrap_or(EVENT_BYTES_DEFAULT),
-                dedup_window_ms: self.dedup_window_ms,
+                dedup_window_ms: self.dedup_window_ms.unwrap_or_else(|| context.registry.default_dedup_window_ms()),
                 retention: retention::changed(None, Some(self.retention())),
                 partitioner: self.partitioner.unwrap_or(PARTITIONER_DEFAULT),
                 kafka_settings: self.kafka_settings.clone().unwrap_or_default(),
@@ -147,7 +148,7 @@ impl Resource for TopicEntry {
         let wanted = self.kafka_settings.as_ref().unwrap_or(stored);
         let command = ConfigureTopic {
             partitions: self.partitions.filter(|partitions| *partitions != current.partitions),
-            dedup_window_ms: Some(self.dedup_window_ms).filter(|window_ms| *window_ms != current.dedup_window_ms),
+            dedup_window_ms: self.dedup_window_ms.filter(|window_ms| *window_ms != current.dedup_window_ms),
             event_bytes_max: self.event_bytes_max.filter(|bytes| *bytes != current.event_bytes_max),
             retention: (self.retention != TopicEntry::of(current).retention).then(|| self.retention()),
             kafka_settings: wanted

@@ -1,17 +1,21 @@
 //! Appends: verifies each batch, then assigns its offsets.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, Producer, Stamp};
 use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, TopicId};
 use weft_proto::internal::v1::{Append, ConditionVerdict, Sequencing, Skipped};
-use weft_proto::v1::{ErrorCode, WriteMode};
+use weft_proto::v1::{DuplicateEvent, ErrorCode, WriteMode};
 
 use super::delayed::TicketEnd;
+use super::duplicates::remaining_ids;
 use super::outbox::is_shard;
 use super::outputs::is_output_producer;
 use super::producers::KeptBatch;
+use super::seen::FirstAppend;
 use super::skipped::{SkippedEvents, detached};
-use super::{AppendResult, Refusal, State, StoredBatch, delayed_ids, seen};
+use super::{AppendResult, EventId, Outcome, Refusal, State, StoredBatch};
 use crate::key_index::CONDITION_FAILED_MESSAGE;
 
 /// A committed entry contains a corrupt batch.
@@ -42,6 +46,10 @@ pub(super) struct CheckedAppend {
     indexes_delayed: bool,
     /// Always `Strict` below feature level 3.
     sequencing: Sequencing,
+    /// The IDs to deduplicate. `None` below feature level 7.
+    ids: Option<Vec<EventId>>,
+    /// The events whose originals are in other partitions.
+    elsewhere: Vec<DuplicateEvent>,
 }
 
 impl CheckedAppend {
@@ -52,6 +60,27 @@ impl CheckedAppend {
         }
         let header = self.batch.as_ref()?.header();
         Some((header.producer?, header.count))
+    }
+
+    fn is_transactional(&self) -> bool {
+        matches!(self.sequencing, Sequencing::Transactional | Sequencing::TransactionalOldest)
+    }
+
+    /// Returns the IDs that a partition with a window deduplicates.
+    fn deduplicated_ids(&self, batch: &Batch, is_delayed: bool) -> Cow<'_, [EventId]> {
+        if let Some(ids) = &self.ids {
+            return ids.into();
+        }
+        // Dead letters are copies with the ID of their original, so they are not deduplicated.
+        let is_dead_letter = |producer: Producer| is_shard(producer) && !is_output_producer(producer.id);
+        if batch.header().producer.is_some_and(is_dead_letter)
+            || self.is_transactional()
+            || (is_delayed && !self.dedup_delayed)
+        {
+            return Cow::default();
+        }
+        let with_flag = |id: EventId| EventId { replaces: id.replaces && self.indexes_delayed, ..id };
+        EventId::read_single(batch).into_iter().map(with_flag).collect()
     }
 }
 
@@ -65,6 +94,9 @@ pub(super) fn check_all(appends: Vec<Append>, indexes_delayed: bool) -> Result<V
         if skipped.as_ref().is_some_and(|skipped| !skipped.describes(batch.as_ref().map(Batch::header))) {
             return Err(ApplyError { index, partition, error: BatchError::Range("skipped") });
         }
+        let count = batch.as_ref().map_or(0, Batch::count);
+        let invalid_ids = ApplyError { index, partition, error: BatchError::Range("ids") };
+        let ids = append.ids.as_ref().map(|ids| EventId::from_proto(ids, count).ok_or(invalid_ids)).transpose()?;
         let awaited = append.awaited.map(|awaited| awaited.groups.into_iter().map(GroupId).collect());
         Ok(CheckedAppend {
             partition,
@@ -76,6 +108,8 @@ pub(super) fn check_all(appends: Vec<Append>, indexes_delayed: bool) -> Result<V
             dedup_delayed: append.dedup_delayed,
             indexes_delayed,
             sequencing,
+            ids,
+            elsewhere: append.ids.map(|ids| ids.elsewhere).unwrap_or_default(),
         })
     };
 
@@ -112,16 +146,26 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn append(&mut self, at: LogPosition, append: &CheckedAppend) -> AppendResult {
-        self.try_append(at, append).unwrap_or_else(AppendResult::Refused)
+    /// Applies an append, and adds its result to `out`.
+    pub(super) fn append(&mut self, at: LogPosition, append: &CheckedAppend, out: &mut Outcome) {
+        let (result, duplicates) =
+            self.try_append(at, append).unwrap_or_else(|refusal| (AppendResult::Refused(refusal), Vec::new()));
+        if !duplicates.is_empty() {
+            out.duplicates.insert(out.appends.len(), duplicates);
+        }
+        out.appends.push(result);
     }
 
-    fn try_append(&mut self, at: LogPosition, append: &CheckedAppend) -> Result<AppendResult, Refusal> {
+    /// Returns the result for a batch without its duplicates, and those.
+    fn try_append(
+        &mut self,
+        at: LogPosition,
+        append: &CheckedAppend,
+    ) -> Result<(AppendResult, Vec<DuplicateEvent>), Refusal> {
         let id = append.partition;
         let partition = self.partitions.get(&id).ok_or_else(|| Refusal::unknown_partition(id))?;
-        let next_offset = partition.next_offset();
         let epoch = Epoch(at.term);
-        let is_transactional = matches!(append.sequencing, Sequencing::Transactional | Sequencing::TransactionalOldest);
+        let is_transactional = append.is_transactional();
         let originals_from = match is_transactional || partition.transactions.is_some() {
             true => partition.check_transaction(append.span().map(|(producer, _)| producer), is_transactional)?,
             false => Offset(0),
@@ -134,14 +178,7 @@ impl State {
                 let message = format!("sequence {} belongs to an earlier transaction", producer.first_sequence);
                 return Err(Refusal::new(ErrorCode::FailedPrecondition, message));
             }
-            return Ok(AppendResult::Duplicate {
-                partition: id,
-                base_offset: original.base_offset,
-                count: original.skipped.as_ref().map_or(original.count, |skipped| skipped.stored_count()),
-                epoch: original.epoch,
-                ticket: original.ticket,
-                skipped: original.skipped.clone(),
-            });
+            return Ok(self.resent(append, original));
         }
         if partition.is_mirrored() {
             return Err(Refusal::new(
@@ -155,32 +192,70 @@ impl State {
         }
         let Some(batch) = &append.batch else {
             let skipped = append.skipped.clone().expect("an append without a batch skips its events");
-            return Ok(self.skip_all(id, epoch, skipped));
+            return Ok((self.skip_all(id, epoch, skipped), Vec::new()));
         };
-        let producer = batch.header().producer;
         self.admit(id, batch)?;
+
         // Before a batch is stored, the log time in its header is the time at which it is due.
-        let due = Millis(batch.header().log_time_ms);
-        let log_time = self.log_time;
-        let is_delayed = due > log_time;
-        let window_ms = partition.dedup_window_ms;
-        // Dead letters are copies with the ID of their original, so they are not deduplicated.
-        let is_dead_letter = |producer: Producer| is_shard(producer) && !is_output_producer(producer.id);
-        let deduplicates =
-            window_ms > 0 && !producer.is_some_and(is_dead_letter) && (!is_delayed || append.dedup_delayed);
-        let key = (deduplicates && !is_transactional).then(|| seen::key_of(batch)).flatten();
-        let replaces = key.is_some() && append.indexes_delayed && delayed_ids::replaces(batch);
-        if !replaces && let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
-            self.use_sequences(append, first.offset, first.epoch, first.ticket);
-            return Ok(AppendResult::Duplicate {
-                partition: id,
-                base_offset: first.offset,
-                count: 1,
-                epoch: first.epoch,
-                ticket: first.ticket,
-                skipped: append.skipped.clone(),
-            });
+        let is_delayed = batch.header().log_time_ms > self.log_time.0;
+        let ids = match partition.dedup_window_ms {
+            0 => Cow::default(),
+            _ => append.deduplicated_ids(batch, is_delayed),
+        };
+        let repeated = self.duplicate_indexes(id, &ids, &append.elsewhere);
+        if repeated.is_empty() {
+            return Ok((self.append_new(at, append, batch, &ids, &[])?, Vec::new()));
         }
+        // The session of a single event records the original's position, so a resend gets it even after the window.
+        if batch.count() == 1
+            && append.elsewhere.is_empty()
+            && let Some(first) = self.seen.get(id, ids[0].key)
+        {
+            return Ok((self.store_nothing(append, first, 1, &[]), Vec::new()));
+        }
+
+        let damaged = |error| Refusal::new(ErrorCode::InvalidArgument, format!("the batch is damaged: {error}"));
+        let result = match batch.without(&repeated).map_err(damaged)? {
+            Some(rest) => self.append_new(at, append, &rest, &remaining_ids(&ids, &repeated), &repeated)?,
+            None => {
+                let end = FirstAppend { offset: partition.end(), epoch, ticket: None, at: self.log_time };
+                self.store_nothing(append, end, 0, &repeated)
+            }
+        };
+        Ok((result, self.originals(id, &repeated, &ids, &append.elsewhere)))
+    }
+
+    /// Returns the original result of a batch that its producer has sent again.
+    fn resent(&self, append: &CheckedAppend, original: &KeptBatch) -> (AppendResult, Vec<DuplicateEvent>) {
+        let valid_count = original.skipped.as_ref().map_or(original.count, |skipped| skipped.stored_count());
+        let result = AppendResult::Duplicate {
+            partition: append.partition,
+            base_offset: original.base_offset,
+            count: valid_count.saturating_sub(original.duplicates.len() as u32),
+            epoch: original.epoch,
+            ticket: original.ticket,
+            skipped: original.skipped.clone(),
+        };
+        // If other events are skipped this time, the indexes of the IDs refer to other events.
+        let (ids, elsewhere) = match &append.ids {
+            Some(ids) if append.skipped == original.skipped => (&ids[..], &append.elsewhere[..]),
+            _ => Default::default(),
+        };
+        (result, self.originals(append.partition, &original.duplicates, ids, elsewhere))
+    }
+
+    /// Stores or delays a batch whose `ids` are new. `removed` has the indexes of the duplicates that were taken out of it.
+    fn append_new(
+        &mut self,
+        at: LogPosition,
+        append: &CheckedAppend,
+        batch: &Batch,
+        ids: &[EventId],
+        removed: &[u32],
+    ) -> Result<AppendResult, Refusal> {
+        let id = append.partition;
+        let epoch = Epoch(at.term);
+        let log_time = self.log_time;
         if let Some(verdict) = append.verdict {
             if verdict.log_index != at.index {
                 let message = "the shard changed while the condition was evaluated";
@@ -193,28 +268,55 @@ impl State {
                 return Ok(self.skip_all(id, epoch, Box::new(skipped)));
             }
         }
-        if is_delayed {
-            return self.delay(at, append, batch, due, key);
+        if !ids.is_empty() {
+            self.seen.check_capacity(id)?;
         }
+        if batch.header().log_time_ms > log_time.0 {
+            return self.delay(at, append, batch, ids, removed);
+        }
+
         let awaited = append.awaited.as_ref().map(|groups| self.awaited_groups(id, groups)).transpose()?;
         if let Some(groups) = &awaited {
             self.awaited.ensure_capacity(log_time, batch.count(), groups.len())?;
         }
-        self.use_sequences(append, next_offset, epoch, None);
+        let first = FirstAppend { offset: self.partition_mut(id).next_offset(), epoch, ticket: None, at: log_time };
+        self.use_sequences(append, first, removed);
         let stored = self.store(at, id, batch).expect("`admit` accepted the batch");
-        if is_transactional && let Some(producer) = producer {
+        if append.is_transactional()
+            && let Some(producer) = batch.header().producer
+        {
             self.partition_mut(id).add_to_transaction(producer.id, stored.base_offset);
         }
-        if let Some(key) = key {
-            self.seen.remember_stored(id, key, stored.base_offset, stored.epoch, log_time);
-            if replaces {
-                self.delayed.end_by_id(id, key, TicketEnd::Delivered(stored.base_offset));
+        for event in ids {
+            let offset = Offset(stored.base_offset.0 + u64::from(event.index));
+            self.seen.remember(id, event.key, FirstAppend { offset, ..first });
+            if event.replaces {
+                self.delayed.end_by_id(id, event.key, TicketEnd::Delivered(offset));
             }
         }
         if let Some(groups) = awaited {
             self.awaited.add(id, stored.base_offset.0, stored.count, &groups, log_time);
         }
         Ok(AppendResult::Stored(stored))
+    }
+
+    /// Advances a producer's session past a batch of duplicates, whose receipt covers `count` events at `position`.
+    fn store_nothing(
+        &mut self,
+        append: &CheckedAppend,
+        position: FirstAppend,
+        count: u32,
+        removed: &[u32],
+    ) -> AppendResult {
+        self.use_sequences(append, position, removed);
+        AppendResult::Duplicate {
+            partition: append.partition,
+            base_offset: position.offset,
+            count,
+            epoch: position.epoch,
+            ticket: position.ticket,
+            skipped: append.skipped.clone(),
+        }
     }
 
     /// Advances a producer's session past a batch that stores nothing.
@@ -228,6 +330,7 @@ impl State {
             epoch,
             ticket: None,
             skipped: Some(skipped.clone()),
+            duplicates: Box::default(),
         };
         let evicted_active = partition.producers.stored(skipped.producer(), kept, log_time);
         self.evicted_active_producer |= evicted_active;
@@ -235,10 +338,17 @@ impl State {
     }
 
     /// Advances the session of an append's producer, if it has one, and records the outcome for resends.
-    fn use_sequences(&mut self, append: &CheckedAppend, base_offset: Offset, epoch: Epoch, ticket: Option<u64>) {
+    fn use_sequences(&mut self, append: &CheckedAppend, position: FirstAppend, duplicates: &[u32]) {
         let Some((producer, count)) = append.span() else { return };
-        let skipped = append.skipped.clone();
-        let kept = KeptBatch { first_sequence: producer.first_sequence, count, base_offset, epoch, ticket, skipped };
+        let kept = KeptBatch {
+            first_sequence: producer.first_sequence,
+            count,
+            base_offset: position.offset,
+            epoch: position.epoch,
+            ticket: position.ticket,
+            skipped: append.skipped.clone(),
+            duplicates: duplicates.into(),
+        };
         let log_time = self.log_time;
         let evicted_active = self.partition_mut(append.partition).producers.stored(producer, kept, log_time);
         self.evicted_active_producer |= evicted_active;
@@ -266,41 +376,41 @@ impl State {
         Some(StoredBatch { begins_segment, follows_gap, ..stored(at, id, base_offset, log_time, batch) })
     }
 
-    /// Holds a batch until it is due. For its producer, and for the ID that `key` stands for, it counts as stored.
+    /// Holds a batch until it is due. For its producer, and for its `ids`, it counts as stored.
     fn delay(
         &mut self,
         at: LogPosition,
         append: &CheckedAppend,
         batch: &Batch,
-        due: Millis,
-        key: Option<u128>,
+        ids: &[EventId],
+        removed: &[u32],
     ) -> Result<AppendResult, Refusal> {
         let id = append.partition;
         self.delayed.check(batch.count())?;
-        let (ticket, bucket) = self.delayed.add(id, batch, due);
+        let (ticket, bucket) = self.delayed.add(id, batch, Millis(batch.header().log_time_ms));
         let log_time = self.log_time;
         let offset = self.partition_mut(id).end();
-        self.use_sequences(append, offset, Epoch(at.term), Some(ticket));
-        if let Some(key) = key {
-            self.seen.remember(
-                id,
-                key,
-                seen::FirstAppend { offset, epoch: Epoch(at.term), ticket: Some(ticket), at: log_time },
-            );
-            if append.indexes_delayed {
-                self.index_delayed(id, key, ticket, batch);
-            }
+        let first = FirstAppend { offset, epoch: Epoch(at.term), ticket: Some(ticket), at: log_time };
+        self.use_sequences(append, first, removed);
+        for event in ids {
+            self.seen.remember(id, event.key, FirstAppend { ticket: Some(ticket + u64::from(event.index)), ..first });
+        }
+        if append.indexes_delayed {
+            self.index_delayed(id, ids, ticket);
         }
         let stored = stored(at, bucket, Offset(ticket), log_time, batch);
         Ok(AppendResult::Delayed { partition: id, ticket, stored })
     }
 
-    /// Lets a new delayed event be found by ID. If it asks for that, it replaces the others with its ID.
-    pub(super) fn index_delayed(&mut self, id: PartitionId, key: u128, ticket: u64, batch: &Batch) {
-        if delayed_ids::replaces(batch) {
-            self.delayed.end_by_id(id, key, TicketEnd::Replaced(ticket));
+    /// Lets the events of a new delayed batch be found by ID. Those that ask for it replace the others with their ID.
+    pub(super) fn index_delayed(&mut self, id: PartitionId, ids: &[EventId], first_ticket: u64) {
+        for event in ids {
+            let ticket = first_ticket + u64::from(event.index);
+            if event.replaces {
+                self.delayed.end_by_id(id, event.key, TicketEnd::Replaced(ticket));
+            }
+            self.delayed.index(id, event.key, ticket);
         }
-        self.delayed.index(id, key, ticket);
     }
 
     /// Returns the groups to wait for: those in `named`, or all groups if it is empty.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_batch::{Batch, REPLACE};
 use weft_cluster_base::ids::PartitionId;
 
 /// The tickets of waiting events, by the deduplication keys of their IDs. Several can have one key, because a topic forgets an ID
@@ -59,10 +58,4 @@ impl DelayedIds {
         }
         Some(ids)
     }
-}
-
-/// Whether a batch that has a deduplication key asks to replace the waiting events with that key.
-pub(super) fn replaces(batch: &Batch) -> bool {
-    // Before a batch is stored, the log time in its header is its delivery time.
-    batch.header().log_time_ms != 0 && batch.decode(0).is_ok_and(|event| event.headers.contains_key(REPLACE))
 }

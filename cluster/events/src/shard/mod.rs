@@ -16,8 +16,8 @@
 //! the replica must stop. An invalid command gets a [`Refusal`] or is ignored, identically on all replicas, and the
 //! rest of the entry applies.
 //!
-//! **Appends.** A batch gets the partition's next offsets and a new header. Its body is unchanged, and is decoded only
-//! to read the event ID on a deduplicating topic. The checks run in this order: producer sequence, event size, event
+//! **Appends.** A batch gets the partition's next offsets and a new header. Its body is unchanged, unless events
+//! that repeat an ID are removed from it. The checks run in this order: producer sequence, event size, event
 //! ID, publish condition, delay. The sequence comes first so that a resend gets its original result, even if settings
 //! have changed. A session remembers its last [`PRODUCER_BATCHES_KEPT`] batches, and a higher producer epoch fences it.
 //! The leader proposes the expiry of idle sessions.
@@ -51,6 +51,8 @@ mod awaited;
 mod cursor;
 mod delayed;
 mod delayed_ids;
+mod duplicates;
+mod event_ids;
 mod gaps;
 mod mirror;
 mod outbox;
@@ -89,6 +91,7 @@ pub use awaited::{
 };
 pub use cursor::{CURSOR_RANGES_MAX, Cursor};
 pub use delayed::{DELAY_MS_MAX, DELAYED_EVENTS_MAX, DelayedEvents, DueEvent, Ticket, TicketEnd, is_bucket};
+pub use event_ids::{EventId, deduplication_key};
 pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
 pub use outcome::{AppendResult, Outcome, Refusal, StoredBatch, TrimmedPartition};
 pub use outputs::{OutputQueues, is_output_producer, output_producer};
@@ -101,7 +104,7 @@ pub use producers::{
 pub use redrive::{REDRIVE_BYTES_MAX, Redrives, redrive_bytes};
 pub use restore::RestoreOutcome;
 pub use schedules::{Progress, Schedules};
-pub use seen::{SEEN_IDS_MAX, deduplication_key};
+pub use seen::{SEEN_IDS_MAX, SEEN_IDS_RESERVED};
 pub use skipped::{Appended, FRAME_BATCHES_MAX, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
 pub use snapshot::StateError;
 
@@ -154,6 +157,10 @@ impl State {
         let restores = restore::check_all(entry.restores, entry.indexes_delayed)?;
         let timed = entry.timed.map(timed::check).transpose()?;
         self.advance(at);
+        if entry.keeps_ids {
+            self.seen.stop_evicting();
+        }
+        let previous_time = self.log_time;
         if entry.rewinds_log_time {
             self.rewind(Millis(entry.log_time_ms));
         }
@@ -173,6 +180,8 @@ impl State {
         for put in &entry.put_groups {
             self.put_group(put);
         }
+        let window_ms = |id| self.partitions.get(&id).map_or(0, |partition| partition.dedup_window_ms);
+        self.seen.expire(previous_time, self.log_time, window_ms);
         for restore in &restores {
             let result = match &restore.mirror {
                 Some(step) => self.mirror(at, restore, step, out),
@@ -181,7 +190,7 @@ impl State {
             out.restores.push(result);
         }
         for append in &batches {
-            out.appends.push(self.append(at, append));
+            self.append(at, append, out);
         }
         if let Some(timed) = timed {
             self.run_timed(at, timed, out);
@@ -295,7 +304,8 @@ impl State {
         &self.kafka_groups
     }
 
-    /// Whether the shard remembers so many event IDs that it forgets them before their deduplication window ends.
+    /// Whether the shard remembers so many event IDs that it forgets them before their deduplication window ends, which
+    /// happens only below feature level 7.
     pub fn forgets_ids_early(&self) -> bool {
         self.seen.next_evicted().is_some_and(|(id, at)| {
             let window_ms = self.partition(id).map_or(0, |partition| partition.dedup_window_ms);

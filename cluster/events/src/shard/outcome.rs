@@ -1,9 +1,12 @@
 //! The results of applying an entry, for its proposer and for the segments.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 pub use weft_cluster_base::errors::Refusal;
 use weft_cluster_base::ids::{Epoch, Offset, PartitionId};
 use weft_proto::internal::v1::{KafkaGroupError, Skipped, TransactionResult};
+use weft_proto::v1::DuplicateEvent;
 
 use super::RestoreOutcome;
 
@@ -12,6 +15,8 @@ use super::RestoreOutcome;
 pub struct Outcome {
     /// For each append of the entry, in its order.
     pub appends: Vec<AppendResult>,
+    /// The events that repeated an ID, by the index of their append. Its result covers only its other events.
+    pub duplicates: BTreeMap<usize, Vec<DuplicateEvent>>,
     /// For each ack of the entry, in its order.
     pub acks: Vec<Result<(), Refusal>>,
     /// For each restore of the entry, in its order.

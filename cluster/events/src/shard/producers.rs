@@ -81,6 +81,8 @@ pub(super) struct KeptBatch {
     /// The ticket of its first event, if it was delayed.
     pub(super) ticket: Option<u64>,
     pub(super) skipped: Option<Box<Skipped>>,
+    /// The indexes, among the events that were not skipped, of those that repeated an ID.
+    pub(super) duplicates: Box<[u32]>,
 }
 
 impl Session {

@@ -12,7 +12,8 @@ use weft_proto::v1::{ErrorCode, MirrorStep, OffsetGap, RestoreChunk, RestoreProg
 
 use super::append::{read, stored};
 use super::outbox::is_shard;
-use super::{ApplyError, Outcome, Refusal, State, StoredBatch, seen};
+use super::seen::FirstAppend;
+use super::{ApplyError, EventId, Outcome, Refusal, State, StoredBatch};
 use crate::delivery::REDRIVE_OFFSETS_FROM;
 
 /// The highest offset that a restore or an offset floor may reach. New events then cannot reach the offsets of redrives.
@@ -189,12 +190,13 @@ impl State {
 
         let window_ms = chunk.dedup_window_ms;
         let is_recent = log_time.0.saturating_add(i64::from(window_ms)) > self.log_time.0;
-        if is_recent
-            && !original.producer.is_some_and(is_shard)
-            && let Some(key) = seen::key_of(batch)
-            && self.seen.find(id, key, log_time, window_ms).is_none()
-        {
-            self.seen.remember_stored(id, key, base_offset, epoch, log_time);
+        if is_recent && !original.producer.is_some_and(is_shard) && self.seen.check_capacity(id).is_ok() {
+            for event in self.restored_ids(batch) {
+                if self.seen.find(id, event.key, log_time, window_ms).is_none() {
+                    let offset = Offset(base_offset.0 + u64::from(event.index));
+                    self.seen.remember(id, event.key, FirstAppend { offset, epoch, ticket: None, at: log_time });
+                }
+            }
         }
 
         let is_mirrored = command.mirror.is_some();
@@ -244,13 +246,18 @@ impl State {
     ) -> StoredBatch {
         let id = command.partition;
         let (ticket, bucket) = self.delayed.add(id, batch, Millis(batch.header().log_time_ms));
-        if command.indexes_delayed
-            && let Some(key) = seen::key_of(batch)
-        {
-            self.index_delayed(id, key, ticket, batch);
+        if command.indexes_delayed {
+            self.index_delayed(id, &self.restored_ids(batch), ticket);
         }
         state.delayed = batch.header().end_offset();
         stored(at, bucket, Offset(ticket), self.log_time, batch)
+    }
+
+    fn restored_ids(&self, batch: &Batch) -> Vec<EventId> {
+        match self.seen.keeps_ids() {
+            true => EventId::read_all(batch).unwrap_or_default(),
+            false => EventId::read_single(batch),
+        }
     }
 }
 

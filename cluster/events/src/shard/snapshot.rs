@@ -43,6 +43,7 @@ impl State {
             schedules: self.schedules.to_proto(),
             awaited: self.awaited.to_proto(),
             seen_ids: self.seen.to_proto(),
+            keeps_ids: self.seen.keeps_ids(),
             kafka_groups: self.kafka_groups.to_proto(),
             transactions: self.transactions.to_proto(),
             write_mode: Some(self.write_mode).filter(|record| record.index > 0),
@@ -89,7 +90,7 @@ impl State {
             schedules: state.schedules.map(Schedules::from_proto).unwrap_or_default(),
             awaited: AwaitedEvents::from_proto(state.awaited),
             evicted_active_producer: false,
-            seen: SeenIds::from_proto(state.seen_ids),
+            seen: SeenIds::from_proto(state.seen_ids, state.keeps_ids),
             kafka_groups: GroupStore::from_proto(state.kafka_groups),
             transactions,
             write_mode: state.write_mode.unwrap_or_default(),
@@ -157,6 +158,7 @@ fn batch_to_proto(batch: &KeptBatch) -> ProducerBatch {
         term: batch.epoch.0,
         ticket: batch.ticket,
         skipped: batch.skipped.as_deref().cloned(),
+        duplicates: batch.duplicates.to_vec(),
     }
 }
 
@@ -225,6 +227,7 @@ pub(super) fn session_from_proto(state: ProducerState) -> Result<(ProducerId, Se
             epoch: Epoch(batch.term),
             ticket: batch.ticket,
             skipped: batch.skipped.as_ref().map(detached),
+            duplicates: batch.duplicates.into(),
         })
     });
     let batches = batches.collect::<Result<_, &'static str>>()?;

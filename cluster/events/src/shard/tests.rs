@@ -18,6 +18,7 @@ use super::*;
 
 mod cuts;
 mod delayed_ids;
+mod duplicates;
 mod gaps;
 mod mirror;
 mod outputs;

@@ -34,6 +34,7 @@ impl State {
         let step_ms = self.log_time.0.saturating_sub(now.0).max(0);
         self.log_time = self.log_time.min(now);
         self.schedules.rewind(now);
+        self.seen.rewind(now);
         for partition in self.partitions.values_mut() {
             partition.filling.since = partition.filling.since.min(now);
             for retry in partition.groups.values_mut().flat_map(|group| group.failed.values_mut()) {

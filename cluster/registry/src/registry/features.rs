@@ -57,7 +57,7 @@ pub(super) const CONFLICTS: [(TopicFeature, TopicFeature, &str); 9] = {
         (
             AddedPartitions,
             Deduplication,
-            "a duplicate could go to another partition than its original; create a new topic",
+            "a duplicate could go to another partition than its original; run `weft cluster upgrade finalize` first",
         ),
         (AddedPartitions, KeyLookups, "a key's older value could be in another partition; create a new topic"),
         (AddedPartitions, Files, "a file is looked up in the partition of its key; use a separate topic for files"),
@@ -155,9 +155,12 @@ impl State {
     /// `FAILED_PRECONDITION`.
     pub fn check_feature(&self, topic: &TopicRecord, added: TopicFeature) -> Result<(), Error> {
         for (one, other, reason) in CONFLICTS {
-            if (one, other) == (TopicFeature::AddedPartitions, TopicFeature::Compaction)
-                && self.compacts_like_kafka(topic)
-            {
+            let is_exempt = match (one, other) {
+                (TopicFeature::AddedPartitions, TopicFeature::Compaction) => self.compacts_like_kafka(topic),
+                (TopicFeature::AddedPartitions, TopicFeature::Deduplication) => self.supports(Feature::BatchedIds),
+                _ => false,
+            };
+            if is_exempt {
                 continue;
             }
             let excluded = match added {

@@ -35,6 +35,8 @@ pub const EVENT_BYTES_DEFAULT: u32 = 1 << 20;
 pub const KAFKA_SETTINGS_BYTES_MAX: usize = 4 << 10;
 /// The lowest `event_bytes_max` of a topic that stores files: 64 KiB.
 pub const FILE_EVENT_BYTES_MIN: u32 = 64 << 10;
+/// The deduplication window of a topic that is created without one: two minutes, in milliseconds.
+pub const DEDUP_WINDOW_MS_DEFAULT: u32 = 120_000;
 /// The longest deduplication window of a topic: one day, in milliseconds.
 pub const DEDUP_WINDOW_MS_MAX: u32 = 24 * 3_600_000;
 /// Groups of one topic.

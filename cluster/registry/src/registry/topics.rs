@@ -44,6 +44,16 @@ impl State {
         self.topic_by_id(id).into_iter().chain(restored)
     }
 
+    /// Returns the deduplication window for a topic that is created without one. The proposer stores it in its command.
+    pub fn default_dedup_window_ms(&self) -> u32 {
+        if self.supports(Feature::BatchedIds) { super::limits::DEDUP_WINDOW_MS_DEFAULT } else { 0 }
+    }
+
+    /// Returns whether each event with an ID needs a batch of its own in a topic.
+    pub fn needs_ids_alone(&self, topic: &TopicRecord) -> bool {
+        topic.dedup_window_ms > 0 && !self.supports(Feature::BatchedIds)
+    }
+
     pub(super) fn create_topic(&mut self, command: &CreateTopic) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
         names::check("namespace", namespace).map_err(invalid)?;
@@ -97,6 +107,7 @@ impl State {
             origin: None,
             has_misplaced_keys: false,
             has_key_lookups: false,
+            grown_ms: 0,
             earlier_partitions: command.earlier_partitions.clone(),
             event_bytes_peak: 0,
             kafka_settings: command.kafka_settings.clone(),
@@ -111,7 +122,7 @@ impl State {
         let Some(topic) = self.topic(namespace, &command.name) else {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{}", command.name)));
         };
-        let record = configured(topic, command);
+        let mut record = configured(topic, command);
         names::check_dedup_window(record.dedup_window_ms).map_err(invalid)?;
         names::check_topic_sizes(record.partitions, record.event_bytes_max).map_err(invalid)?;
         retention::check(&record.retention.unwrap_or_default()).map_err(invalid)?;
@@ -130,6 +141,9 @@ impl State {
 
         if added > 0 {
             self.pin_schedules_of(TopicId(record.id), before);
+        }
+        if added > 0 && self.supports(Feature::BatchedIds) {
+            record.grown_ms = self.log_time.0;
         }
         self.place_partitions(&record, before);
         self.topics.insert(TopicId(record.id), Arc::new(record.clone()));

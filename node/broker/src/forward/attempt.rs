@@ -12,7 +12,8 @@ use weft_cluster_events::shard::Appended;
 use weft_cluster_registry::view::Owner;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
-    ForwardAppend, PartitionRef, PartitionStat, PartitionStats, Sequencing, Skipped, control_request, control_response,
+    BatchIds, ForwardAppend, PartitionRef, PartitionStat, PartitionStats, Sequencing, Skipped, control_request,
+    control_response,
 };
 use weft_proto::v1::{Ack, Condition, Error, ErrorCode, Retry};
 
@@ -36,6 +37,8 @@ pub(crate) struct AppendOptions {
     pub(crate) sequencing: Sequencing,
     /// The batch must not be sent to another node.
     pub(crate) is_local: bool,
+    /// All events are stored, even if their IDs repeat.
+    pub(crate) keeps_duplicates: bool,
 }
 
 /// A batch in flight to a node.
@@ -55,7 +58,7 @@ impl Forwarder {
         &self,
         origin: &Origin,
         (partition, slot): (PartitionId, impl FnOnce() -> ResultSlot),
-        (packed, options): (Bytes, AppendOptions),
+        (packed, ids, options): (Bytes, Option<BatchIds>, AppendOptions),
         ack: Ack,
         timeout: Duration,
         redirect: Option<Redirect>,
@@ -101,6 +104,7 @@ impl Forwarder {
             skipped: options.skipped.map(|skipped| *skipped),
             condition: options.condition,
             sequencing: options.sequencing.into(),
+            ids,
         };
         if node == view.me {
             self.inner.metrics.local.inc();

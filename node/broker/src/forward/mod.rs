@@ -13,6 +13,7 @@ mod kafka_groups;
 mod keys;
 mod mailbox;
 mod metrics;
+mod moved_ids;
 mod observers;
 mod peer_requests;
 mod pending;

@@ -13,9 +13,10 @@ use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::rejections;
 use weft_link::Lane;
 use weft_proto::internal::v1::{
-    AskTicket, ControlResponse, DeliverReply, Settle, TruncatePartition, control_request, control_response,
+    AskTicket, ControlResponse, DeliverReply, FindIds, FindIdsAnswer, Settle, TruncatePartition, control_request,
+    control_response,
 };
-use weft_proto::v1::{Error, ErrorCode, Ticket, TruncatedPartition};
+use weft_proto::v1::{DuplicateEvent, Error, ErrorCode, Ticket, TruncatedPartition};
 
 use super::Forwarder;
 
@@ -60,6 +61,13 @@ impl Forwarder {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let attempt = |owner, until| self.ticket_at(owner, caller, &query, until).boxed();
         self.retry_at_leader(partition, timeout, attempt).await
+    }
+
+    /// Returns the events whose IDs a partition has stored within its window.
+    pub(super) async fn find_ids(&self, query: FindIds, timeout: Duration) -> Result<Vec<DuplicateEvent>, Error> {
+        let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
+        let attempt = |owner, until| self.find_ids_at(owner, query.clone(), until).boxed();
+        Ok(self.retry_at_leader(partition, timeout, attempt).await?.duplicates)
     }
 
     /// Runs `attempt` against the partition's current leader, and retries transient errors until `timeout`.
@@ -149,6 +157,16 @@ impl Forwarder {
         let query = AskTicket { caller: caller.to_wire(), ..query.clone() };
         match self.control(owner, control_request::Request::Ticket(query), until).await? {
             control_response::Response::Ticket(ticket) => Ok(ticket),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn find_ids_at(&self, owner: NodeId, query: FindIds, until: Instant) -> Result<FindIdsAnswer, Error> {
+        if owner == self.inner.links.me().id {
+            return with_deadline(until, self.inner.shards.find_ids(query)).await;
+        }
+        match self.control(owner, control_request::Request::FindIds(query), until).await? {
+            control_response::Response::FindIds(found) => Ok(found),
             _ => Err(unexpected()),
         }
     }

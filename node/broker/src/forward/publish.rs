@@ -1,6 +1,6 @@
 //! Sends the batches of one publish stream to their shard leaders and collects the results.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,18 +10,22 @@ use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_stream::wrappers::WatchStream;
-use weft_batch::Header;
+use weft_batch::{BatchError, Header};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::{Caller, Trace};
 use weft_cluster_base::ids::PartitionId;
 use weft_cluster_events::forward::{Batch, Effect, Input, Window};
-use weft_cluster_events::shard::{Appended, SkippedEvents};
+use weft_cluster_events::rejections::bad_batch;
+use weft_cluster_events::shard::{Appended, EventId, SkippedEvents};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::Unordered;
-use weft_proto::v1::{Ack, Condition, Error, Receipt};
+use weft_proto::internal::v1::BatchIds;
+use weft_proto::v1::{Ack, Condition, DuplicateEvent, Error, Receipt};
 
 use super::Forwarder;
 use super::attempt::{AppendOptions, Origin};
 use super::mailbox::{FinishedAttempt, Mailbox};
+use super::moved_ids::MovedIds;
 
 /// A batch's tag and its result.
 type TaggedResult<T> = (T, Result<Receipt, Error>);
@@ -41,6 +45,20 @@ impl Future for InFlightAttempt {
     }
 }
 
+/// What a batch carries from attempt to attempt.
+struct BatchTag<T> {
+    caller_tag: T,
+    /// `None` at feature level 6.
+    ids: Option<BatchIds>,
+}
+
+/// A batch that waits for a lookup of its IDs in other partitions, or behind a batch that does.
+struct HeldBatch<T> {
+    partition: PartitionId,
+    batch: Batch<BatchTag<T>>,
+    lookup: Option<BoxFuture<'static, Result<Vec<DuplicateEvent>, Error>>>,
+}
+
 /// Finds the trace context of a batch in its tag.
 type TraceOf<T> = fn(&T) -> Option<&Trace>;
 
@@ -54,12 +72,13 @@ pub struct BatchPublisher<T> {
     origin: Origin,
     trace_of: Option<TraceOf<T>>,
     options_of: Option<OptionsOf<T>>,
-    /// The condition of batches without options.
-    condition: Option<Condition>,
+    /// The options of batches whose tags have none.
+    default_options: AppendOptions,
     forward: Forwarder,
     /// Yields the views that change after the publisher is created.
     views: WatchStream<Arc<ClusterView>>,
-    windows: BTreeMap<PartitionId, Window<T>>,
+    held: VecDeque<HeldBatch<T>>,
+    windows: BTreeMap<PartitionId, Window<BatchTag<T>>>,
     /// The windows that have had input since their last tick. Only these are ticked, because a topic may have thousands
     /// of idle partitions.
     touched: Vec<PartitionId>,
@@ -70,7 +89,7 @@ pub struct BatchPublisher<T> {
     attempts: Unordered<InFlightAttempt>,
     /// Receives the results of attempts at other nodes.
     mailbox: Mailbox,
-    effects: Vec<Effect<T>>,
+    effects: Vec<Effect<BatchTag<T>>>,
     results: Vec<TaggedResult<T>>,
 }
 
@@ -83,9 +102,10 @@ impl Forwarder {
             origin: Origin { caller, groups: Vec::new() },
             trace_of: None,
             options_of: None,
-            condition: None,
+            default_options: AppendOptions::default(),
             forward: self.clone(),
             views: WatchStream::from_changes(view),
+            held: VecDeque::new(),
             windows: BTreeMap::new(),
             touched: Vec::new(),
             due: None,
@@ -121,24 +141,90 @@ impl<T> BatchPublisher<T> {
 
     /// Sends every batch with this condition.
     pub(crate) fn conditional(self, condition: Option<Condition>) -> BatchPublisher<T> {
-        BatchPublisher { condition, ..self }
+        BatchPublisher { default_options: AppendOptions { condition, ..self.default_options }, ..self }
+    }
+
+    /// Stores all events, even if their IDs repeat.
+    pub(crate) fn keeping_duplicates(mut self) -> BatchPublisher<T> {
+        self.default_options.keeps_duplicates = true;
+        self
     }
 
     /// Queues a packed batch, which is retried until `deadline`. The caller must limit how many it queues.
     pub fn push(&mut self, partition: PartitionId, packed: Bytes, ack: Ack, deadline: Instant, mut tag: T) {
-        let skipped = self.options_of.and_then(|options_of| options_of(&mut tag)?.skipped.as_deref());
-        let span = skipped.map(|skipped| (skipped.producer(), skipped.span));
+        let options = self.options_of.and_then(|options_of| options_of(&mut tag));
+        let span = options.as_ref().and_then(|it| it.skipped.as_ref()).map(|it| (it.producer(), it.span));
+        let keeps_duplicates = self.default_options.keeps_duplicates || options.is_some_and(|it| it.keeps_duplicates);
+        let (ids, moved) = match self.read_ids(partition, &packed, keeps_duplicates) {
+            Ok(read) => read,
+            Err(error) => return self.results.push((tag, Err(bad_batch(error)))),
+        };
+
         let may_compact = Header::is_compressed(&packed) && Header::read(&packed).is_ok_and(|it| it.log_time_ms == 0);
         let packed = if may_compact { super::compact::compacted(packed) } else { packed };
+        let tag = BatchTag { caller_tag: tag, ids };
         let batch = Batch { packed, span, ack, deadline: deadline.into_std(), tag };
+        let lookup = moved.map(|moved| moved.resolve(self.forward.clone(), self.origin.caller.clone(), deadline));
+        if lookup.is_none() && self.held.is_empty() {
+            self.enqueue(partition, batch);
+        } else {
+            self.held.push_back(HeldBatch { partition, batch, lookup });
+        }
+    }
+
+    /// Returns the IDs that the shard deduplicates, and those of them that other partitions may have.
+    fn read_ids(
+        &self,
+        partition: PartitionId,
+        packed: &Bytes,
+        keeps_duplicates: bool,
+    ) -> Result<(Option<BatchIds>, Option<MovedIds>), BatchError> {
+        let view = self.forward.view();
+        if !view.registry.supports(Feature::BatchedIds) {
+            return Ok((None, None));
+        }
+        // A topic that is newer than the view may deduplicate.
+        let topic = view.registry.topic_by_id(partition.topic);
+        if keeps_duplicates || packed.is_empty() || topic.is_some_and(|topic| topic.dedup_window_ms == 0) {
+            return Ok((Some(BatchIds::default()), None));
+        }
+
+        let batch = weft_batch::Batch::parse(packed.clone())?;
+        let ids = EventId::read_all(&batch)?;
+        let moved = match topic {
+            Some(topic) if !ids.is_empty() => {
+                MovedIds::of(topic, partition, &batch, &ids, self.forward.inner.host.wall())?
+            }
+            _ => None,
+        };
+        Ok((Some(EventId::to_proto(&ids)), moved))
+    }
+
+    fn enqueue(&mut self, partition: PartitionId, batch: Batch<BatchTag<T>>) {
         let window = self.windows.entry(partition).or_default();
         window.handle(Instant::now().into_std(), Input::Publish(batch), &mut self.effects);
         self.touched.push(partition);
     }
 
+    /// Releases the first held batch, whose lookup has ended, and those behind it that need none.
+    fn on_lookup_finished(&mut self, found: Result<Vec<DuplicateEvent>, Error>) {
+        let HeldBatch { partition, mut batch, .. } = self.held.pop_front().expect("a lookup belongs to a held batch");
+        match found {
+            Ok(elsewhere) => {
+                batch.tag.ids.get_or_insert_default().elsewhere = elsewhere;
+                self.enqueue(partition, batch);
+            }
+            Err(error) => self.results.push((batch.tag.caller_tag, Err(error))),
+        }
+        while let Some(held) = self.held.pop_front_if(|held| held.lookup.is_none()) {
+            self.enqueue(held.partition, held.batch);
+        }
+    }
+
     /// Returns the number of a partition's batches that have no result yet.
     pub fn waiting(&self, partition: PartitionId) -> usize {
-        self.windows.get(&partition).map_or(0, Window::len)
+        let held = self.held.iter().filter(|held| held.partition == partition).count();
+        held + self.windows.get(&partition).map_or(0, Window::len)
     }
 
     /// Whether no batch has been queued for a partition yet.
@@ -152,7 +238,7 @@ impl<T> BatchPublisher<T> {
         if !self.windows.len().is_power_of_two() {
             return;
         }
-        let is_obsolete = |partition: &PartitionId, window: &mut Window<T>| {
+        let is_obsolete = |partition: &PartitionId, window: &mut Window<BatchTag<T>>| {
             window.is_empty() && view.registry.topic_gone(partition.topic)
         };
         self.windows.extract_if(.., is_obsolete).for_each(|(partition, _)| forgotten(partition));
@@ -161,7 +247,7 @@ impl<T> BatchPublisher<T> {
 
     /// Whether every batch's result has been returned.
     pub(crate) fn is_idle(&self) -> bool {
-        self.windows.values().all(Window::is_empty) && self.results.is_empty()
+        self.windows.values().all(Window::is_empty) && self.held.is_empty() && self.results.is_empty()
     }
 
     /// Sends and retries batches until results are available, and returns them all. Never resolves while idle. Cancel-safe.
@@ -174,10 +260,12 @@ impl<T> BatchPublisher<T> {
             if self.timer.as_ref().map(|timer| timer.deadline()) != self.due {
                 self.timer = self.due.map(|due| Box::pin(sleep_until(due)));
             }
+            let lookup = OptionFuture::from(self.held.front_mut().and_then(|held| held.lookup.as_mut()));
             tokio::select! {
                 biased;
                 Some(ended) = self.attempts.next(), if !self.attempts.is_empty() => self.on_attempt_finished(ended),
                 () = self.mailbox.filled() => {}
+                Some(found) = lookup => self.on_lookup_finished(found),
                 // The stream of views ends when the node shuts down.
                 Some(view) = self.views.next() => self.on_view_changed(&view),
                 Some(()) = OptionFuture::from(self.timer.as_mut()) => self.timer = None,
@@ -220,21 +308,23 @@ impl<T> BatchPublisher<T> {
                     (attempt, packed, ack, Instant::from_std(deadline), redirect)
                 }
                 Effect::Respond(tag, outcome) => {
-                    self.results.push((tag, outcome));
+                    self.results.push((tag.caller_tag, outcome));
                     continue;
                 }
             };
             let timeout = self.forward.inner.config.attempt_timeout;
             let timeout = timeout.min(deadline.saturating_duration_since(now));
-            let traced = self.trace_of.and_then(|trace_of| trace_of(window.tag_mut(attempt)?)).map(|trace| Origin {
+            let tag = window.tag_mut(attempt).expect("the attempt has just begun");
+            let traced = self.trace_of.and_then(|trace_of| trace_of(&tag.caller_tag)).map(|trace| Origin {
                 caller: self.origin.caller.traced(trace.clone()),
                 groups: self.origin.groups.clone(),
             });
             let origin = traced.as_ref().unwrap_or(&self.origin);
-            let options = self.options_of.and_then(|options_of| options_of(window.tag_mut(attempt)?).cloned());
-            let options = options.unwrap_or(AppendOptions { condition: self.condition, ..AppendOptions::default() });
+            let options = self.options_of.and_then(|options_of| options_of(&mut tag.caller_tag));
+            let options = options.as_deref().unwrap_or(&self.default_options).clone();
+            let batch = (packed, tag.ids.clone(), options);
             let slot = || self.mailbox.slot(partition, attempt);
-            let started = self.forward.attempt(origin, (partition, slot), (packed, options), ack, timeout, redirect);
+            let started = self.forward.attempt(origin, (partition, slot), batch, ack, timeout, redirect);
             window.sent(attempt, started.node, started.owner);
             if let Some(response) = started.response {
                 self.attempts.push(InFlightAttempt { partition, attempt, response });
@@ -251,10 +341,11 @@ impl<T> BatchPublisher<T> {
     fn on_attempt_finished(&mut self, (partition, attempt, outcome): FinishedAttempt) {
         let Some(window) = self.windows.get_mut(&partition) else { return };
         let outcome = outcome.map(|appended| {
-            if let Some(options) = self.options_of.and_then(|options_of| options_of(window.tag_mut(attempt)?)) {
+            let tag = window.tag_mut(attempt).map(|tag| &mut tag.caller_tag);
+            if let Some(options) = self.options_of.and_then(|options_of| options_of(tag?)) {
                 options.skipped = appended.skipped;
             }
-            appended.receipt
+            with_witnesses_in_duplicates(appended.receipt)
         });
         let roll = if outcome.is_err() { self.forward.jitter() } else { 0.0 };
         if outcome.is_err() {
@@ -275,4 +366,15 @@ impl<T> BatchPublisher<T> {
         }
         self.touch_all();
     }
+}
+
+/// Completes the receipts of a batch's duplicates. Their originals precede the batch's entry, so its replicas have them too.
+fn with_witnesses_in_duplicates(mut receipt: Receipt) -> Receipt {
+    for original in receipt.duplicates.iter_mut().filter_map(|duplicate| duplicate.receipt.as_mut()) {
+        if original.partition == receipt.partition {
+            original.fsynced_nodes.clone_from(&receipt.fsynced_nodes);
+            original.fsynced_zones.clone_from(&receipt.fsynced_zones);
+        }
+    }
+    receipt
 }

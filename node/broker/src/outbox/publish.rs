@@ -40,7 +40,7 @@ impl OutboxRelay {
         records: Vec<OutboxRecord>,
         obstacles: &mut Obstacles<'_>,
     ) -> Result<()> {
-        let mut publisher = self.forward.publisher(self.caller.clone());
+        let mut publisher = self.forward.publisher(self.caller.clone()).keeping_duplicates();
         let mut finished = self.enqueue(shard, records, &mut publisher, obstacles).await;
 
         let mut gaps = BTreeSet::new();

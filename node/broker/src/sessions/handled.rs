@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join, join_all};
 use tokio::time::Instant;
 use weft_api::checks;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_proto::internal::v1::TopicRecord;
-use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
+use weft_proto::v1::{Ack, DuplicateEvent, Error, ErrorCode, Receipt};
 
 use super::SessionManager;
 
@@ -74,8 +74,30 @@ impl SessionManager {
         Ok(Some(HandledSpec { groups, timeout, deadline: None, caller: caller.clone(), topic }))
     }
 
-    /// Waits until the groups have processed the events of a receipt.
-    pub fn await_handled(&self, waits: &HandledSpec, receipt: Receipt) -> BoxFuture<'static, HandledOutcome> {
+    /// Waits until the groups have processed the events of a receipt, and the originals of its duplicates.
+    pub fn await_handled(&self, waits: &HandledSpec, mut receipt: Receipt) -> BoxFuture<'static, HandledOutcome> {
+        let duplicates = std::mem::take(&mut receipt.duplicates);
+        let stored = self.await_stored(waits, receipt);
+        if duplicates.is_empty() {
+            return stored;
+        }
+        let originals = duplicates.into_iter().map(|DuplicateEvent { index, receipt }| {
+            self.await_stored(waits, receipt.unwrap_or_default()).map(move |outcome| (index, outcome))
+        });
+        let both = join(stored, join_all(originals));
+        Box::pin(both.map(|(mut outcome, originals)| {
+            for (index, original) in originals {
+                outcome.interrupted |= original.interrupted;
+                outcome.receipt.duplicates.push(DuplicateEvent { index, receipt: Some(original.receipt) });
+            }
+            outcome
+        }))
+    }
+
+    fn await_stored(&self, waits: &HandledSpec, receipt: Receipt) -> BoxFuture<'static, HandledOutcome> {
+        if receipt.count == 0 {
+            return Box::pin(std::future::ready(HandledOutcome { receipt, interrupted: false }));
+        }
         let sessions = self.clone();
         let waits = waits.clone();
         let until = Instant::now() + waits.timeout;

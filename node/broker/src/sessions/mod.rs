@@ -282,6 +282,10 @@ impl SessionManager {
         }
     }
 
+    fn needs_ids_alone(&self, topic: &TopicRecord) -> bool {
+        self.inner.forward.view().registry.needs_ids_alone(topic)
+    }
+
     /// Returns the compression for batches that this node packs.
     fn compression(&self) -> Compression {
         match self.inner.config.compression.into() {
@@ -403,7 +407,13 @@ impl SessionManager {
             match self.propose(caller, command).await? {
                 registry_outcome::Outcome::Producer(producer) => {
                     let compressions = COMPRESSIONS.map(i32::from).to_vec();
-                    Ok(OpenProducerResponse { producer_id: producer.id, producer_epoch: producer.epoch, compressions })
+                    let batches_ids = view.registry.supports(weft_cluster_base::Feature::BatchedIds);
+                    Ok(OpenProducerResponse {
+                        producer_id: producer.id,
+                        producer_epoch: producer.epoch,
+                        compressions,
+                        batches_ids,
+                    })
                 }
                 _ => Err(weft_api::error(ErrorCode::Internal, "the registry returned a result that is not a producer")),
             }

@@ -39,9 +39,13 @@ pub(super) struct TopicPacker<T> {
 impl<T> TopicPacker<T> {
     pub(super) fn new(topic: TopicRecord, batch_bytes: usize, compression: Compression, round_robin: u32) -> Self {
         let event_bytes = topic.event_bytes_max as usize;
-        let ids_alone = topic.dedup_window_ms > 0;
-        let limits = Limits { batch_bytes, event_bytes, ids_alone, compression, ..Limits::default() };
+        let limits = Limits { batch_bytes, event_bytes, compression, ..Limits::default() };
         TopicPacker { topic, limits, open: BTreeMap::new(), round_robin }
+    }
+
+    /// Packs each event with an ID into a batch of its own, if `ids_alone` is set.
+    pub(super) fn with_ids_alone(self, ids_alone: bool) -> Self {
+        TopicPacker { limits: Limits { ids_alone, ..self.limits }, ..self }
     }
 
     /// Adds an event. If its partition's batch is full, returns that batch and starts a new one. If the event cannot be
@@ -94,8 +98,8 @@ impl<T> TopicPacker<T> {
     }
 
     fn partition(&mut self, event: &Event) -> u32 {
-        let required =
-            required_partition(event, self.topic.partitioner(), self.topic.partitions, self.limits.ids_alone);
+        let deduplicates = self.topic.dedup_window_ms > 0;
+        let required = required_partition(event, self.topic.partitioner(), self.topic.partitions, deduplicates);
         if let Some(partition) = required {
             return partition;
         }

@@ -85,6 +85,11 @@ impl BatchPipeline {
         self.sessions.compression()
     }
 
+    /// Returns whether a batch for this topic may have events with IDs.
+    pub fn accepts_ids(&self, topic: &TopicRecord) -> bool {
+        !self.sessions.needs_ids_alone(topic)
+    }
+
     /// Charges `bytes` to the quota of the topic's namespace. Waits if the quota requires it, and returns how long.
     ///
     /// # Errors

@@ -72,7 +72,8 @@ pub(super) async fn publish(
         validation = sessions.validate_placement(validation, TopicId(topic.id), keys);
     }
     let mut violations = validation.finish().await;
-    let mut packing = TopicPacker::new(topic, BATCH_BYTES_MAX, sessions.compression(), turn);
+    let ids_alone = sessions.needs_ids_alone(&topic);
+    let mut packing = TopicPacker::new(topic, BATCH_BYTES_MAX, sessions.compression(), turn).with_ids_alone(ids_alone);
     let groups = waits.as_ref().map_or_else(Vec::new, |waits| waits.groups.clone());
     let mut publisher = sessions.inner.forward.publisher(caller).waits_for(groups).conditional(request.condition);
     let mut results: Vec<Option<Result<Receipt, Error>>> = vec![None; request.events.len()];
@@ -143,7 +144,12 @@ pub(super) fn per_event_results(mut outcome: Result<Receipt, Error>) -> impl FnM
     for one in outcome.as_mut().map_or_else(|_| Vec::new(), |receipt| std::mem::take(&mut receipt.handled)) {
         handled.entry(one.event as usize).or_default().push(Handled { event: 0, ..one });
     }
+    let duplicates = outcome.as_mut().map_or_else(|_| Vec::new(), |receipt| std::mem::take(&mut receipt.duplicates));
     move |index| {
+        let index = match duplicates.binary_search_by_key(&index, |duplicate| duplicate.index as usize) {
+            Ok(position) => return Ok(duplicates[position].receipt.clone().unwrap_or_default()),
+            Err(duplicates_before) => index - duplicates_before,
+        };
         // An index would refer to a batch that the client has never seen.
         let mut receipt = outcome.clone().map_err(|error| Error { event_index: None, ..error })?;
         receipt.offset = receipt.offset.map(|first| first + index as u64);

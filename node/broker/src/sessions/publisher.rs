@@ -173,6 +173,7 @@ fn read_turn<T, E>(
 fn packing(sessions: &SessionManager, topic: &TopicRecord) -> TopicPacker<PendingEvent> {
     let batch_bytes = usize::try_from(sessions.inner.config.batch_bytes_max.as_u64()).unwrap_or(usize::MAX);
     TopicPacker::new(topic.clone(), batch_bytes, sessions.compression(), 0)
+        .with_ids_alone(sessions.needs_ids_alone(topic))
 }
 
 fn check_partition(topic: &TopicRecord, partition: u32) -> Result<(), Error> {

@@ -273,7 +273,7 @@ mod tests {
             let mut packer = Packer::new(Limits::default());
             packer.push(&Event::default(), 1).expect("an empty event fits");
             let packed = packer.finish(None, Some(Producer { id: 7, epoch: 1, first_sequence })).expect("it has one");
-            Frame::Batch(PublishBatch { request_id, partition: 0, packed })
+            Frame::Batch(PublishBatch { request_id, partition: 0, packed, is_copy: false })
         };
         let sequenced = |sequences: &[u64]| {
             let batch = |sequence: &u64| EventBatch {

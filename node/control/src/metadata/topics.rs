@@ -179,7 +179,7 @@ impl TopicAdmin {
     ) -> BoxFuture<'a, Result<v1::Topic, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let command = create_command(request)?;
+            let command = create_command(request, &self.store.view().registry)?;
             let Outcome::Topic(record) = self.store.change(caller, command).await? else { return Err(unexpected()) };
             self.await_owners(caller, &record).await;
             Ok(topic(&record))
@@ -337,14 +337,14 @@ impl TopicAdmin {
     }
 }
 
-fn create_command(request: v1::CreateTopicRequest) -> Result<Command, v1::Error> {
+fn create_command(request: v1::CreateTopicRequest, registry: &State) -> Result<Command, v1::Error> {
     let request = checks::create_topic(request)?;
     Ok(Command::CreateTopic(CreateTopic {
         namespace: request.namespace,
         name: request.name,
         partitions: request.partitions,
         event_bytes_max: request.event_bytes_max,
-        dedup_window_ms: request.dedup_window_ms,
+        dedup_window_ms: request.dedup_window_ms.unwrap_or_else(|| registry.default_dedup_window_ms()),
         retention: request.retention,
         partitioner: request.partitioner,
         kafka_settings: request.kafka_settings,

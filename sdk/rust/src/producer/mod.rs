@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, oneshot};
 use weft_batch::Batch;
 use weft_proto::v1::events_client::EventsClient;
-use weft_proto::v1::{Ack, Compression, Event, Handled, OpenProducerRequest, Receipt, Topic};
+use weft_proto::v1::{Ack, Compression, Event, Handled, OpenProducerRequest, OpenProducerResponse, Receipt, Topic};
 
 use self::partition_queue::{Identity, Reply};
 pub(crate) use self::pool::ProducerPool;
@@ -56,6 +56,8 @@ pub(crate) struct Settings {
     compression: Compression,
     in_flight_bytes_max: usize,
     timeout: Duration,
+    /// Whether the cluster deduplicates batches of several events.
+    batches_ids: bool,
 }
 
 impl ProducerBuilder {
@@ -71,6 +73,7 @@ impl ProducerBuilder {
             compression: Compression::None,
             in_flight_bytes_max: 32 << 20,
             timeout: Duration::from_secs(120),
+            batches_ids: false,
         };
         ProducerBuilder { client, topic: topic.to_owned(), settings }
     }
@@ -185,13 +188,14 @@ impl ProducerBuilder {
         if topic.partitions == 0 {
             return Err(Error::unknown("the node sent a topic without partitions"));
         }
-        let mut identity = open_identity(&self.client, &self.settings.name).await?;
+        let opened = open_producer(&self.client, &self.settings.name).await?;
+        let mut identity = Identity { id: opened.producer_id, epoch: opened.producer_epoch };
         if self.settings.first_session {
             identity.epoch = FIRST_SESSION;
         }
         // Time spent waiting for groups must not count against the retry timeout.
         let timeout = self.settings.timeout + self.settings.handled_timeout;
-        let settings = Settings { timeout, ..self.settings };
+        let settings = Settings { timeout, batches_ids: opened.batches_ids, ..self.settings };
         let membership = SessionSpec { topic: topic.clone(), settings, identity }.join_or_start(&self.client);
         Ok(Producer {
             inner: Arc::new(ProducerInner { client: self.client, topic, membership, copier: OnceCell::new() }),
@@ -201,13 +205,14 @@ impl ProducerBuilder {
 
 /// Obtains a producer ID and epoch.
 async fn open_identity(client: &Client, name: &str) -> Result<Identity, Error> {
-    let request = OpenProducerRequest { name: name.to_owned() };
-    let opened = client
-        .rpc("open a producer", request, |channel, request| async move {
-            EventsClient::new(channel).open_producer(request).await
-        })
-        .await?;
+    let opened = open_producer(client, name).await?;
     Ok(Identity { id: opened.producer_id, epoch: opened.producer_epoch })
+}
+
+async fn open_producer(client: &Client, name: &str) -> Result<OpenProducerResponse, Error> {
+    let request = OpenProducerRequest { name: name.to_owned() };
+    let open = |channel, request| async move { EventsClient::new(channel).open_producer(request).await };
+    client.rpc("open a producer", request, open).await
 }
 
 /// Publishes events to one topic. Created by [`Client::producer`]. Cheap to clone; clones share batches and ordering.
@@ -458,13 +463,18 @@ pub struct EventReceipt {
 
 impl EventReceipt {
     fn new(batch: &Arc<Receipt>, index: u32) -> EventReceipt {
+        // A duplicate has a receipt of its own, and the batch's receipt numbers only the other events.
+        let (batch, index) = match batch.duplicates.binary_search_by_key(&index, |duplicate| duplicate.index) {
+            Ok(position) => (Arc::new(batch.duplicates[position].receipt.clone().unwrap_or_default()), 0),
+            Err(duplicates_before) => (batch.clone(), index - duplicates_before as u32),
+        };
         EventReceipt {
             partition: batch.partition,
             offset: batch.offset.map(|first| first + u64::from(index)),
             ticket: batch.ticket.map(|first| first + u64::from(index)),
             epoch: batch.epoch,
             handled: batch.handled.iter().filter(|handled| handled.event == index).cloned().collect(),
-            batch: batch.clone(),
+            batch,
         }
     }
 }

@@ -36,6 +36,7 @@ pub(crate) struct ProducerState {
     /// The partition that receives keyless events until its batch is full.
     keyless: usize,
     partitioner: crate::Partitioner,
+    deduplicates: bool,
     /// The producers that have not been dropped.
     accounts: BTreeMap<AccountId, Account>,
     /// The producer that joined last.
@@ -65,7 +66,8 @@ impl ProducerState {
         settings: Settings,
     ) -> ProducerState {
         let event_bytes = topic.event_bytes_max as usize;
-        let ids_alone = topic.dedup_window_ms > 0;
+        let deduplicates = topic.dedup_window_ms > 0;
+        let ids_alone = deduplicates && !settings.batches_ids;
         let batch_bytes = settings.batch_bytes;
         let compression = settings.compression;
         let limits = Limits { batch_bytes, event_bytes, ids_alone, compression, ..Limits::default() };
@@ -75,6 +77,7 @@ impl ProducerState {
             identity,
             keyless: usize::try_from(keyless % u64::from(topic.partitions)).expect("below the number of partitions"),
             partitioner: topic.partitioner(),
+            deduplicates,
             active: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             next_request: 1,
@@ -174,7 +177,7 @@ impl ProducerState {
         now_ms: i64,
     ) -> Result<bool, Error> {
         let origin = self.check_open(id)?;
-        let required = hashing::required_partition(event, self.partitioner, self.partitions(), self.limits.ids_alone);
+        let required = hashing::required_partition(event, self.partitioner, self.partitions(), self.deduplicates);
         let index = required.map_or(self.keyless, |partition| partition as usize);
         let pushed = self.queues[index].push(event, reply, now_ms, origin).map_err(|error| unpackable(&error))?;
         if required.is_none() && pushed.sealed {
@@ -240,7 +243,7 @@ impl ProducerState {
             let partition = queue.partition;
             while let Some(packed) = queue.next(self.next_request, now, self.settings.linger) {
                 self.in_flight.insert(self.next_request, index);
-                batches.push(PublishBatch { request_id: self.next_request, partition, packed });
+                batches.push(PublishBatch { request_id: self.next_request, partition, packed, is_copy: self.copies });
                 self.next_request += 1;
             }
         }

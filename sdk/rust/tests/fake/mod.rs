@@ -255,7 +255,7 @@ impl Events for FakeService {
             log.named.insert(name, (producer_id, producer_epoch));
         }
         let compressions = vec![Compression::Lz4.into()];
-        Ok(Response::new(OpenProducerResponse { producer_id, producer_epoch, compressions }))
+        Ok(Response::new(OpenProducerResponse { producer_id, producer_epoch, compressions, batches_ids: true }))
     }
 
     async fn publish_stream(

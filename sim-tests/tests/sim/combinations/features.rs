@@ -86,7 +86,7 @@ impl Features {
             name: self.topic.clone(),
             partitions: self.partitions,
             event_bytes_max: bytes_max,
-            dedup_window_ms: if self.deduplicates { 3_600_000 } else { 0 },
+            dedup_window_ms: Some(if self.deduplicates { 3_600_000 } else { 0 }),
             retention: Some(self.retention),
             partitioner: partitioner.into(),
             ..CreateTopicRequest::default()

@@ -73,7 +73,7 @@ impl TopicBuilder<'_> {
             name: self.name.to_owned(),
             partitions,
             event_bytes_max,
-            dedup_window_ms: window_ms,
+            dedup_window_ms: Some(window_ms),
             retention: Some(self.retention()),
             partitioner: if is_murmur2 { Partitioner::Murmur2 } else { Partitioner::Weft }.into(),
             ..CreateTopicRequest::default()

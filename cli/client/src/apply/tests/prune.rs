@@ -102,3 +102,26 @@ fn grants_are_revoked_but_an_administrator_remains() {
     let mut cluster = Cluster::with("[[roles]]\nname = 'root'\nallows = 'admin'\nnamespaces = '*'\ngranted_to = 'ann'");
     assert!(cluster.apply_with("roles = []", Some(rules(false))).unwrap_err().contains("no administrator left"));
 }
+
+#[test]
+fn a_teams_file_neither_prunes_nor_reaches_other_namespaces() {
+    let role = |name: &str, namespaces: &str| format!("[[roles]]\nname = '{name}'\nallows = ['call']\n{namespaces}\n");
+    let scoped = [("old", "shop"), ("ads", "ads"), ("operators", "*")];
+    let mut cluster = Cluster::with(&scoped.map(|(name, of)| role(name, &format!("namespaces = ['{of}']"))).concat());
+    let of_shop = format!("namespace = 'shop'\n{}", role("new", "namespaces = ['shop']"));
+    assert_eq!(prune(&mut cluster, &of_shop, &rules(false)), ["role old"]);
+
+    let unscoped = format!("namespace = 'shop'\n{}", role("other", ""));
+    assert!(cluster.apply(&unscoped).is_err_and(|error| error.contains("namespaces = [\"shop\"]")));
+    assert_eq!(prune(&mut cluster, "roles = []", &rules(false)), ["role ads", "role new", "role operators"]);
+}
+
+#[test]
+fn an_omitted_window_is_the_default_of_a_new_topic_and_stays_in_an_existing_one() {
+    let mut cluster = Cluster::at_level(7);
+    cluster.apply("[[topics]]\nname = 'new'\n[[topics]]\nname = 'off'\ndedup_window = '0s'").unwrap();
+    assert_eq!(cluster.apply("[[topics]]\nname = 'off'"), Ok(String::new()));
+    let window_ms = |name| cluster.registry.topic("", name).unwrap().dedup_window_ms;
+    assert_eq!(["new", "off"].map(window_ms), [120_000, 0]);
+    assert!(cluster.export("default").contains("dedup_window = 0"));
+}

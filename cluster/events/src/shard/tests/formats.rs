@@ -94,8 +94,7 @@ fn handovers_do_not_change_and_survive_a_snapshot() {
 
 #[test]
 fn snapshot_manifests_do_not_change() {
-    let batch =
-        ProducerBatch { first_sequence: 40, count: 2, base_offset: 1_000, term: 7, ticket: None, skipped: None };
+    let batch = ProducerBatch { first_sequence: 40, count: 2, base_offset: 1_000, term: 7, ..Default::default() };
     let producer = ProducerState { id: 9, epoch: 2, batches: vec![batch], last_ms: 4_000 };
     let cursor = CursorState {
         group: 4,

@@ -4,7 +4,8 @@ use weft_fuzz::golden;
 use weft_proto::internal::v1::{Awaited as Named, HandledTold, WorkResult};
 use weft_proto::v1::HandledAs;
 
-use super::super::{AWAITED_MAX, AWAITED_MS_MAX, OUTCOME_KEPT_MS, SEEN_IDS_MAX};
+use super::super::seen::EVICTION_IDS_MAX;
+use super::super::{AWAITED_MAX, AWAITED_MS_MAX, OUTCOME_KEPT_MS};
 use super::*;
 use crate::shard::Outcomes;
 
@@ -151,13 +152,13 @@ fn a_repeated_id_gets_its_first_receipt() {
 }
 
 #[test]
-fn the_oldest_ids_are_forgotten_first() {
+fn below_level_7_the_oldest_ids_are_forgotten_first() {
     let mut bench = windowed(1_000);
-    for first in (0..=SEEN_IDS_MAX).step_by(1_000) {
+    for first in (0..=EVICTION_IDS_MAX).step_by(1_000) {
         let appends = (first..first + 1_000).map(|id| append(named("", &id.to_string(), None)));
         bench.apply(ShardEntry { appends: appends.collect(), ..ShardEntry::default() });
     }
-    assert_eq!(bench.state.to_proto().seen_ids.len(), SEEN_IDS_MAX);
+    assert_eq!(bench.state.to_proto().seen_ids.len(), EVICTION_IDS_MAX);
     assert_eq!(bench.short(named("", "1000", None)).map(|it| it.0), Ok(false));
     assert_eq!(bench.short(named("", "999", None)).map(|it| it.0), Ok(true));
 }

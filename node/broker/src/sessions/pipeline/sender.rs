@@ -54,7 +54,9 @@ pub(super) struct BatchSender {
 impl BatchSender {
     pub(super) fn new(sessions: SessionManager, caller: &Caller) -> BatchSender {
         let publisher = sessions.inner.forward.publisher::<ForwardedBatch>(caller.traced(Trace::default()));
+        // A Kafka receipt gives the records of a batch consecutive offsets, so none may be dropped.
         let publisher = publisher
+            .keeping_duplicates()
             .traced_by(|batch| batch.span.as_ref().map(TraceSpan::trace))
             .with_options(|batch| Some(&mut batch.options));
         BatchSender { sessions, publisher, numbering: Numbering::default(), in_flight: 0 }

@@ -15,7 +15,7 @@ use super::event_batch::SequencedBatch;
 use super::{PublishStream, Responses};
 use crate::forward::AppendOptions;
 
-/// A response message takes no further answer once it has this many answers and rejected events.
+/// A response message takes no further answer once it has this many answers, rejected events and duplicates.
 const ANSWERS_MAX: usize = 4096;
 
 /// A forwarded batch that has no answer yet.
@@ -29,8 +29,8 @@ pub(super) struct PendingBatch {
 
 /// The requests that a forwarded batch answers.
 pub(super) enum Requests {
-    /// The request ID of a batch that the client packed.
-    Packed(u64),
+    /// The request ID and the options of a batch that the client packed.
+    Packed(u64, AppendOptions),
     Sequenced(Box<SequencedBatch>),
     Events(Vec<PendingEvent>),
 }
@@ -51,14 +51,15 @@ impl PendingBatch {
     pub(super) fn options(&mut self) -> Option<&mut AppendOptions> {
         match &mut self.requests {
             Requests::Sequenced(batch) => Some(&mut batch.options),
-            Requests::Packed(_) | Requests::Events(_) => None,
+            Requests::Packed(_, options) => Some(options),
+            Requests::Events(_) => None,
         }
     }
 
     /// Returns the bytes that stay reserved once the events are stored.
     fn stored_bytes(&self) -> usize {
         let entries = match &self.requests {
-            Requests::Packed(_) => 1,
+            Requests::Packed(..) => 1,
             Requests::Sequenced(batch) => 1 + batch.invalid.len(),
             Requests::Events(events) => events.len(),
         };
@@ -71,7 +72,7 @@ impl PublishStream<'_> {
     pub(super) fn appended(&mut self, outcomes: Vec<(PendingBatch, Result<Receipt, Error>)>) {
         for (mut pending, outcome) in outcomes {
             match (outcome, &self.waits) {
-                (Ok(receipt), Some(waits)) if receipt.count > 0 => {
+                (Ok(receipt), Some(waits)) if receipt.count > 0 || !receipt.duplicates.is_empty() => {
                     let remaining = pending.stored_bytes();
                     self.reserved.release(pending.bytes - remaining);
                     pending.bytes = remaining;
@@ -95,7 +96,7 @@ impl PublishStream<'_> {
     fn finish(&mut self, pending: PendingBatch, outcome: Result<Receipt, Error>) {
         self.reserved.release(pending.bytes);
         match pending.requests {
-            Requests::Packed(id) => self.answer(id, outcome),
+            Requests::Packed(id, _) => self.answer(id, outcome),
             Requests::Sequenced(batch) => match outcome {
                 Ok(receipt) => {
                     let request_id = batch.request_id;
@@ -139,6 +140,9 @@ impl PublishStream<'_> {
             let mut entries = 0;
             let last = self.answers.iter().position(|answer| {
                 entries += 1 + answer.rejected.len();
+                if let Some(publish_answer::Result::Receipt(receipt)) = &answer.result {
+                    entries += receipt.duplicates.len();
+                }
                 entries >= ANSWERS_MAX
             });
             let rest = last.map_or_else(Vec::new, |last| self.answers.split_off(last + 1));

@@ -21,6 +21,8 @@ pub(super) struct BatchRules<'a> {
     pub(super) topic: &'a TopicRecord,
     pub(super) ack: Ack,
     pub(super) compression: Compression,
+    /// Whether an event with an ID must be alone in its batch.
+    pub(super) ids_alone: bool,
     pub(super) now: Millis,
 }
 
@@ -61,7 +63,7 @@ impl BatchRules<'_> {
         let mut packer = Packer::new(Limits {
             batch_bytes: BATCH_BYTES_MAX,
             event_bytes: self.topic.event_bytes_max as usize,
-            ids_alone: self.topic.dedup_window_ms > 0,
+            ids_alone: self.ids_alone,
             compression: self.compression,
             ..Limits::default()
         });
@@ -121,8 +123,7 @@ impl BatchRules<'_> {
                 "the event's key belongs to partition {required}, not {partition}; use the topic's partitioner"
             )));
         }
-        let is_deduplicated = self.topic.dedup_window_ms > 0 && !event.id.is_empty();
-        if is_deduplicated && span > 1 {
+        if self.ids_alone && !event.id.is_empty() && span > 1 {
             let topic = &self.topic.name;
             return Err(invalid(format!(
                 "the event has an ID, and topic {topic} deduplicates; send it in its own batch"

@@ -19,6 +19,7 @@ use super::admission::{batch_bytes, event_bytes};
 use super::answers::{PendingBatch, PendingEvent, Requests};
 use super::event_batch::BatchRules;
 use super::{EVENTS_PER_TURN, Frame, PublishStream, check_partition};
+use crate::forward::AppendOptions;
 
 /// With this many batches of a partition in flight, single events wait to be packed together.
 const PACKED_IN_FLIGHT_MAX: usize = 2;
@@ -108,7 +109,9 @@ impl PublishStream<'_> {
     fn process_packed(&mut self, batch: PublishBatch) {
         let bytes = EVENT_OVERHEAD_BYTES + batch.packed.len();
         let span = traces::begin_batch(self.sessions.inner.forward.tracer(), &self.topic.name, &batch.packed);
-        let pending = PendingBatch { requests: Requests::Packed(batch.request_id), bytes, span: span.map(Arc::new) };
+        let options = AppendOptions { keeps_duplicates: batch.is_copy, ..AppendOptions::default() };
+        let pending =
+            PendingBatch { requests: Requests::Packed(batch.request_id, options), bytes, span: span.map(Arc::new) };
         self.forward_batch(batch.partition, batch.packed, pending);
     }
 
@@ -128,7 +131,8 @@ impl PublishStream<'_> {
             let producer = self.producer_at(batch.first_sequence);
             let span = traces::begin_events(sessions.inner.forward.tracer(), &self.topic.name, &batch.events);
             let trace = span.as_ref().map(TraceSpan::trace);
-            let rules = BatchRules { topic: &self.topic, ack: self.ack, compression, now };
+            let ids_alone = view.registry.needs_ids_alone(&self.topic);
+            let rules = BatchRules { topic: &self.topic, ack: self.ack, compression, ids_alone, now };
             match rules.pack(batch, producer, trace, &mut |index| violations.remove(&(first_index + index))) {
                 Ok((packed, sequenced)) => {
                     let requests = Requests::Sequenced(Box::new(sequenced));

@@ -162,7 +162,7 @@ async fn slow_validation_leaves_the_task_and_keeps_results_in_order() {
     let packed = pack(&[&large("null").encode_to_vec()], Compression::None);
     let frames = vec![
         single(0, events.clone()),
-        Frame::Batch(PublishBatch { request_id: 4, partition: 0, packed }),
+        Frame::Batch(PublishBatch { request_id: 4, partition: 0, packed, is_copy: false }),
         single(5, vec![with_data("[2]")]),
     ];
     let results = publish_frames(&sessions, frames).await;

@@ -21,7 +21,7 @@ impl TopicAdmin {
         caller: &'a Caller,
         request: v1::CreateTopicRequest,
     ) -> BoxFuture<'a, Result<(), v1::Error>> {
-        Box::pin(async move { self.dry_run(caller, create_command(request)?).await })
+        Box::pin(async move { self.dry_run(caller, create_command(request, &self.store.view().registry)?).await })
     }
 
     /// Checks that [`TopicAdmin::configure`] would succeed now.

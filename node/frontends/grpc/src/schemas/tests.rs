@@ -161,7 +161,7 @@ async fn batches_that_their_producer_has_packed_are_checked_too() {
         data.iter().for_each(|data| packer.push(&event(data), 1).expect("it is small"));
         packer.finish(None, None).expect("it has events")
     };
-    let batch = |request_id, packed| Frame::Batch(PublishBatch { request_id, partition: 0, packed });
+    let batch = |request_id, packed| Frame::Batch(PublishBatch { request_id, partition: 0, packed, is_copy: false });
     let good = r#"{"total": 5}"#;
     let bad = r#"{"total": 5, "more": 1}"#;
     let events = PublishEvents { first_request_id: 3, events: vec![event(bad), event(good)] };
@@ -193,7 +193,7 @@ async fn validates_compressed_batches() {
     let header = Header { compression: Compression::Lz4, ..Header::read(&plain).expect("a batch") };
     let forged: bytes::Bytes = [&header.write()[..], &plain[HEADER_BYTES..]].concat().into();
     let batches = [packed(good, Compression::Lz4), packed(bad, Compression::Lz4), forged];
-    let batch = |(request_id, packed)| Frame::Batch(PublishBatch { request_id, partition: 0, packed });
+    let batch = |(request_id, packed)| Frame::Batch(PublishBatch { request_id, partition: 0, packed, is_copy: false });
     let results = frontend.stream((1..).zip(batches).map(batch).collect()).await;
     let codes: Vec<_> = results.into_iter().map(|(_, result)| result.map_err(|error| error.code())).collect();
     assert_eq!(codes, [Ok(()), Err(ErrorCode::SchemaMismatch), Err(ErrorCode::InvalidArgument)]);

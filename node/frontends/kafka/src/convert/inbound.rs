@@ -19,6 +19,8 @@ pub(crate) struct PackOptions<'a> {
     /// Replaces the records' timestamps.
     pub(crate) append_time_ms: Option<i64>,
     pub(crate) compression: Compression,
+    /// Whether `ce_id` becomes the event's ID.
+    pub(crate) takes_ids: bool,
     /// Limits the decompressed records, and the packed batch before compression.
     pub(crate) bytes_max: usize,
 }
@@ -50,7 +52,7 @@ impl From<RecordsError> for PackError {
 
 /// Converts all records of a batch, or reports all that are invalid.
 pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) -> Result<Bytes, PackError> {
-    let PackOptions { topic, producer, append_time_ms, compression, bytes_max } = options;
+    let PackOptions { topic, producer, append_time_ms, compression, takes_ids, bytes_max } = options;
     let block = batch.decompress(bytes_max)?;
     let event_bytes = topic.event_bytes_max as usize;
     let mut packer = Packer::new(Limits { batch_bytes: bytes_max, event_bytes, compression, ..Limits::default() });
@@ -69,7 +71,7 @@ pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) ->
             continue;
         } else {
             // If the fast path fails, the general one reports why.
-            to_event(record, topic)
+            to_event(record, topic, takes_ids)
         };
         let error = match event.map(|event| packer.push(&event, 0)) {
             Ok(Ok(())) => continue,

@@ -44,7 +44,14 @@ fn pack(records: &[OwnedRecord], topic: &TopicRecord, bytes_max: usize) -> Resul
         writer.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &headers.collect::<Vec<_>>());
     }
     writer.finish(None);
-    let options = PackOptions { topic, producer: None, append_time_ms: None, compression: Compression::Lz4, bytes_max };
+    let options = PackOptions {
+        topic,
+        producer: None,
+        append_time_ms: None,
+        compression: Compression::Lz4,
+        takes_ids: topic.dedup_window_ms == 0,
+        bytes_max,
+    };
     pack_records(&RecordBatch::read(&mut &bytes[..]).unwrap(), options).map(|packed| Batch::parse(packed).unwrap())
 }
 

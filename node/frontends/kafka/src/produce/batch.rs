@@ -86,6 +86,7 @@ impl<'a> ProducedBatch<'a> {
         }
         let is_compressed = self.records.codec.is_some();
         let compression = TopicCompression::of(topic).stored(self.records.codec, pipeline.compression());
+        let takes_ids = pipeline.accepts_ids(topic);
         // Headers may be stored twice: as a map and as a raw list.
         let ratio = if is_compressed { EXPECTED_RATIO } else { 2 };
         let expected_bytes = self.records.payload.len() * ratio + count * RECORD_GROWTH_BYTES;
@@ -93,7 +94,8 @@ impl<'a> ProducedBatch<'a> {
         let mut bytes_max = (ATTEMPT_BYTES_MIN + expected_bytes).min(BATCH_BYTES_MAX);
         loop {
             let memory = pipeline.reserve(BUFFERS * bytes_max).await;
-            let options = PackOptions { topic, producer: self.producer, append_time_ms, compression, bytes_max };
+            let options =
+                PackOptions { topic, producer: self.producer, append_time_ms, compression, takes_ids, bytes_max };
             let packed = pack_records(&self.records, options);
             if bytes_max > YIELD_BYTES {
                 tokio::task::yield_now().await;

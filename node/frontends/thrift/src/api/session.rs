@@ -168,7 +168,7 @@ impl Weft for ApiSession {
             partitions,
             event_bytes_max,
             namespace,
-            dedup_window_ms,
+            dedup_window_ms: Some(dedup_window_ms).filter(|window_ms| *window_ms != 0),
             retention,
             partitioner,
             ..Default::default()

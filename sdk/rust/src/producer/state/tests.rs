@@ -11,6 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn producer(partitions: u32) -> ProducerState {
     let settings = Settings {
+        batches_ids: true,
         name: "copy".into(),
         first_session: true,
         ack: v1::Ack::Committed,
