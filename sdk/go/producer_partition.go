@@ -67,7 +67,7 @@ func (q *partitionQueue) add(event *queuedEvent, now time.Time) {
 
 // next returns the batch to send now and marks it as in flight. Otherwise it returns when to ask again, which is zero
 // if only a response or a new event can change the result.
-func (q *partitionQueue) next(now time.Time, linger time.Duration, deduplicates bool) (*sequencedBatch, time.Time) {
+func (q *partitionQueue) next(now time.Time, linger time.Duration, idsAlone bool) (*sequencedBatch, time.Time) {
 	if q.recovering {
 		if q.inFlight > 0 {
 			return nil, time.Time{}
@@ -83,12 +83,12 @@ func (q *partitionQueue) next(now time.Time, linger time.Duration, deduplicates 
 		if len(q.queued) == 0 || len(q.window) == batchWindow {
 			return nil, time.Time{}
 		}
-		isFull := q.queuedBytes >= batchBytesTarget || len(q.queued) >= batchEventsMax || q.queued[0].travelsAlone(deduplicates)
+		isFull := q.queuedBytes >= batchBytesTarget || len(q.queued) >= batchEventsMax || q.queued[0].travelsAlone(idsAlone)
 		if due := q.queuedAt.Add(linger); q.inFlight > 0 && !isFull && now.Before(due) {
 			return nil, due
 		}
 		position = len(q.window)
-		q.window = append(q.window, q.cutBatch(deduplicates))
+		q.window = append(q.window, q.cutBatch(idsAlone))
 		q.window[position].firstSentAt = now
 	}
 
@@ -99,17 +99,17 @@ func (q *partitionQueue) next(now time.Time, linger time.Duration, deduplicates 
 	return batch, time.Time{}
 }
 
-func (e *queuedEvent) travelsAlone(deduplicates bool) bool {
-	return e.condition != nil || deduplicates && e.hasID
+func (e *queuedEvent) travelsAlone(idsAlone bool) bool {
+	return e.condition != nil || idsAlone && e.hasID
 }
 
-func (q *partitionQueue) cutBatch(deduplicates bool) *sequencedBatch {
+func (q *partitionQueue) cutBatch(idsAlone bool) *sequencedBatch {
 	first := q.queued[0]
 	count := 1
 	bytes := first.size
-	for !first.travelsAlone(deduplicates) && count < min(len(q.queued), batchEventsMax) {
+	for !first.travelsAlone(idsAlone) && count < min(len(q.queued), batchEventsMax) {
 		event := q.queued[count]
-		if event.travelsAlone(deduplicates) || event.deliverAtMs != first.deliverAtMs || bytes+event.size > batchBytesTarget {
+		if event.travelsAlone(idsAlone) || event.deliverAtMs != first.deliverAtMs || bytes+event.size > batchBytesTarget {
 			break
 		}
 		count++

@@ -17,6 +17,8 @@ type producerSession struct {
 	epoch   uint32
 	config  *producerConfig
 	metrics *topicMetrics
+	// batchesIDs is whether the cluster deduplicates batches of several events.
+	batchesIDs bool
 	// topic is nil until the first stream has opened.
 	topic      *weftv1.Topic
 	partitions []*partitionQueue
@@ -68,7 +70,7 @@ func (s *producerSession) nextFrame(now time.Time) (frame []*weftv1.EventBatch, 
 		queue := s.partitions[s.nextToSend]
 		s.nextToSend = (s.nextToSend + 1) % len(s.partitions)
 		for {
-			batch, readyAt := queue.next(now, s.config.linger, s.topic.DedupWindowMs > 0)
+			batch, readyAt := queue.next(now, s.config.linger, s.topic.DedupWindowMs > 0 && !s.batchesIDs)
 			if batch == nil {
 				wakeAt = earliest(wakeAt, readyAt)
 				break
@@ -126,16 +128,23 @@ func (s *producerSession) handleAnswer(answer *weftv1.PublishAnswer, now time.Ti
 }
 
 func (s *producerSession) complete(events []*queuedEvent, receipt *weftv1.Receipt, rejected []*weftv1.RejectedEvent) {
-	var position uint32
+	duplicates := receipt.Duplicates
+	var position, valid uint32
 	for index, event := range events {
 		if len(rejected) > 0 && int(rejected[0].Index) == index {
 			event.result.err = errorFromProto(rejected[0].Error)
 			rejected = rejected[1:]
 			continue
 		}
-		event.result.receipt = receipt
-		event.result.position = position
-		position++
+		if len(duplicates) > 0 && duplicates[0].Index == valid {
+			event.result.receipt = duplicates[0].Receipt
+			duplicates = duplicates[1:]
+		} else {
+			event.result.receipt = receipt
+			event.result.position = position
+			position++
+		}
+		valid++
 	}
 	completeEvents(events)
 }

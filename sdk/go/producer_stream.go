@@ -102,7 +102,9 @@ func (s *eventSender) open(ctx context.Context, timeout time.Duration) (*publish
 			errors.As(err, &failure)
 			return nil, failure
 		}
-		s.session = &producerSession{id: opened.ProducerId, epoch: opened.ProducerEpoch, config: &s.config, metrics: s.metrics}
+		s.session = &producerSession{
+			id: opened.ProducerId, epoch: opened.ProducerEpoch, batchesIDs: opened.BatchesIds, config: &s.config, metrics: s.metrics,
+		}
 	}
 
 	open := &weftv1.PublishOpen{

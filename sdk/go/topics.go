@@ -21,8 +21,9 @@ func WithEventBytesMax(bytes int) TopicOption {
 }
 
 // WithDedupWindow stores events with the same Source and ID only once within a window of up to one day.
+// The default is 2 minutes, and 0 disables deduplication.
 func WithDedupWindow(window time.Duration) TopicOption {
-	return func(r *weftv1.CreateTopicRequest) { r.DedupWindowMs = toMillis(window) }
+	return func(r *weftv1.CreateTopicRequest) { r.DedupWindowMs = new(toMillis(window)) }
 }
 
 // WithCompaction keeps only the latest event of each key, which [KeyValue] requires.
@@ -68,7 +69,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (*weftv1.TopicD
 }
 
 // SetPartitions adds partitions until a topic has count. Most keys move, so their new events can overtake older ones.
-// It fails with [ErrFailedPrecondition] if the topic is compacted, deduplicates or stores files.
+// It fails with [ErrFailedPrecondition] if the topic is compacted or stores files.
 func (c *Client) SetPartitions(ctx context.Context, name string, count int) (*weftv1.Topic, error) {
 	request := &weftv1.ConfigureTopicRequest{Name: name, Namespace: c.config.namespace, Partitions: new(toUint32(count))}
 	return weftv1.NewTopicsClient(c.idempotent()).ConfigureTopic(ctx, request)

@@ -442,8 +442,8 @@ type Topic struct {
 	// Creation time as Unix time in milliseconds, taken from the registry's log.
 	CreatedMs int64 `protobuf:"varint,7,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
 	// Deduplication window in milliseconds; 0 disables deduplication. An event with the same `source` and `id` as one
-	// stored in the same partition within the window is not stored again, and gets the original receipt. Events without
-	// an `id` are always stored.
+	// stored with the same key within the window is not stored again, and gets the original receipt. Events without
+	// an `id`, and Kafka's records, are always stored.
 	DedupWindowMs uint32 `protobuf:"varint,50,opt,name=dedup_window_ms,json=dedupWindowMs,proto3" json:"dedup_window_ms,omitempty"`
 	// The retention policy. If absent, events are kept forever.
 	Retention *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
@@ -707,9 +707,8 @@ type CreateTopicRequest struct {
 	EventBytesMax uint32 `protobuf:"varint,3,opt,name=event_bytes_max,json=eventBytesMax,proto3" json:"event_bytes_max,omitempty"`
 	// Defaults to "default".
 	Namespace string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Deduplication window in milliseconds: at most 86,400,000 (one day). 0, the default, disables deduplication. Each
-	// shard remembers at most 100,000 IDs and evicts the oldest first.
-	DedupWindowMs uint32 `protobuf:"varint,50,opt,name=dedup_window_ms,json=dedupWindowMs,proto3" json:"dedup_window_ms,omitempty"`
+	// Deduplication window in milliseconds: at most 86,400,000 (one day). 0 disables deduplication. Defaults to 120,000.
+	DedupWindowMs *uint32 `protobuf:"varint,50,opt,name=dedup_window_ms,json=dedupWindowMs,proto3,oneof" json:"dedup_window_ms,omitempty"`
 	// The retention policy. If absent, events are kept forever.
 	Retention *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
 	// The function that maps keys to partitions. It cannot be changed later. Defaults to MURMUR2.
@@ -779,8 +778,8 @@ func (x *CreateTopicRequest) GetNamespace() string {
 }
 
 func (x *CreateTopicRequest) GetDedupWindowMs() uint32 {
-	if x != nil {
-		return x.DedupWindowMs
+	if x != nil && x.DedupWindowMs != nil {
+		return *x.DedupWindowMs
 	}
 	return 0
 }
@@ -820,7 +819,7 @@ type ConfigureTopicRequest struct {
 	Restored bool `protobuf:"varint,180,opt,name=restored,proto3" json:"restored,omitempty"`
 	// Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
 	// partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
-	// is compacted, deduplicates or stores files.
+	// is compacted or stores files.
 	Partitions *uint32 `protobuf:"varint,190,opt,name=partitions,proto3,oneof" json:"partitions,omitempty"`
 	// Entries to set in `Topic.kafka_settings`.
 	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -4850,7 +4849,10 @@ type Receipt struct {
 	// For delayed events, the ticket (ID) of the first event. The other events have consecutive tickets.
 	Ticket *uint64 `protobuf:"varint,60,opt,name=ticket,proto3,oneof" json:"ticket,omitempty"`
 	// With HANDLED, the outcome for each event and group, sorted by event and group.
-	Handled       []*Handled `protobuf:"bytes,50,rep,name=handled,proto3" json:"handled,omitempty"`
+	Handled []*Handled `protobuf:"bytes,50,rep,name=handled,proto3" json:"handled,omitempty"`
+	// The events of a batch whose IDs were already stored, sorted by index. The other fields cover only the remaining
+	// events, in order. Always empty in the receipt of a single event.
+	Duplicates    []*DuplicateEvent `protobuf:"bytes,9,rep,name=duplicates,proto3" json:"duplicates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4955,6 +4957,68 @@ func (x *Receipt) GetHandled() []*Handled {
 	return nil
 }
 
+func (x *Receipt) GetDuplicates() []*DuplicateEvent {
+	if x != nil {
+		return x.Duplicates
+	}
+	return nil
+}
+
+// An event of a batch that was not stored, because its ID is within the deduplication window.
+type DuplicateEvent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Zero-based index among the events of the batch that were not rejected.
+	Index uint32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	// The original receipt. It has no offset if the batch was resent after the window.
+	Receipt       *Receipt `protobuf:"bytes,2,opt,name=receipt,proto3" json:"receipt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DuplicateEvent) Reset() {
+	*x = DuplicateEvent{}
+	mi := &file_weft_v1_events_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DuplicateEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DuplicateEvent) ProtoMessage() {}
+
+func (x *DuplicateEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DuplicateEvent.ProtoReflect.Descriptor instead.
+func (*DuplicateEvent) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *DuplicateEvent) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *DuplicateEvent) GetReceipt() *Receipt {
+	if x != nil {
+		return x.Receipt
+	}
+	return nil
+}
+
 // The outcome of one event in one consumer group.
 type Handled struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4973,7 +5037,7 @@ type Handled struct {
 
 func (x *Handled) Reset() {
 	*x = Handled{}
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5049,7 @@ func (x *Handled) String() string {
 func (*Handled) ProtoMessage() {}
 
 func (x *Handled) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5062,7 @@ func (x *Handled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handled.ProtoReflect.Descriptor instead.
 func (*Handled) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Handled) GetEvent() uint32 {
@@ -5053,7 +5117,7 @@ type RequestEvent struct {
 
 func (x *RequestEvent) Reset() {
 	*x = RequestEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5065,7 +5129,7 @@ func (x *RequestEvent) String() string {
 func (*RequestEvent) ProtoMessage() {}
 
 func (x *RequestEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5078,7 +5142,7 @@ func (x *RequestEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestEvent.ProtoReflect.Descriptor instead.
 func (*RequestEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RequestEvent) GetTopic() string {
@@ -5133,7 +5197,7 @@ type RequestReplies struct {
 
 func (x *RequestReplies) Reset() {
 	*x = RequestReplies{}
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5145,7 +5209,7 @@ func (x *RequestReplies) String() string {
 func (*RequestReplies) ProtoMessage() {}
 
 func (x *RequestReplies) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5158,7 +5222,7 @@ func (x *RequestReplies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestReplies.ProtoReflect.Descriptor instead.
 func (*RequestReplies) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RequestReplies) GetReplies() []*Event {
@@ -5179,7 +5243,7 @@ type ReplyEvent struct {
 
 func (x *ReplyEvent) Reset() {
 	*x = ReplyEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5191,7 +5255,7 @@ func (x *ReplyEvent) String() string {
 func (*ReplyEvent) ProtoMessage() {}
 
 func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5204,7 +5268,7 @@ func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyEvent.ProtoReflect.Descriptor instead.
 func (*ReplyEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ReplyEvent) GetReplyTo() string {
@@ -5229,7 +5293,7 @@ type ReplyAnswer struct {
 
 func (x *ReplyAnswer) Reset() {
 	*x = ReplyAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5241,7 +5305,7 @@ func (x *ReplyAnswer) String() string {
 func (*ReplyAnswer) ProtoMessage() {}
 
 func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5254,7 +5318,7 @@ func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyAnswer.ProtoReflect.Descriptor instead.
 func (*ReplyAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
 }
 
 type PublishStreamRequest struct {
@@ -5272,7 +5336,7 @@ type PublishStreamRequest struct {
 
 func (x *PublishStreamRequest) Reset() {
 	*x = PublishStreamRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5284,7 +5348,7 @@ func (x *PublishStreamRequest) String() string {
 func (*PublishStreamRequest) ProtoMessage() {}
 
 func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5297,7 +5361,7 @@ func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamRequest.ProtoReflect.Descriptor instead.
 func (*PublishStreamRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PublishStreamRequest) GetFrame() isPublishStreamRequest_Frame {
@@ -5405,7 +5469,7 @@ type PublishOpen struct {
 
 func (x *PublishOpen) Reset() {
 	*x = PublishOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5417,7 +5481,7 @@ func (x *PublishOpen) String() string {
 func (*PublishOpen) ProtoMessage() {}
 
 func (x *PublishOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5430,7 +5494,7 @@ func (x *PublishOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpen.ProtoReflect.Descriptor instead.
 func (*PublishOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PublishOpen) GetTopic() string {
@@ -5524,14 +5588,16 @@ type PublishBatch struct {
 	RequestId uint64 `protobuf:"varint,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	Partition uint32 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	// The batch header and body. These bytes are passed to the disks and to subscribers without re-encoding.
-	Packed        []byte `protobuf:"bytes,3,opt,name=packed,proto3" json:"packed,omitempty"`
+	Packed []byte `protobuf:"bytes,3,opt,name=packed,proto3" json:"packed,omitempty"`
+	// The events were copied from another log, so all are stored even if their IDs repeat.
+	IsCopy        bool `protobuf:"varint,4,opt,name=is_copy,json=isCopy,proto3" json:"is_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PublishBatch) Reset() {
 	*x = PublishBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5543,7 +5609,7 @@ func (x *PublishBatch) String() string {
 func (*PublishBatch) ProtoMessage() {}
 
 func (x *PublishBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5556,7 +5622,7 @@ func (x *PublishBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatch.ProtoReflect.Descriptor instead.
 func (*PublishBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PublishBatch) GetRequestId() uint64 {
@@ -5580,6 +5646,13 @@ func (x *PublishBatch) GetPacked() []byte {
 	return nil
 }
 
+func (x *PublishBatch) GetIsCopy() bool {
+	if x != nil {
+		return x.IsCopy
+	}
+	return false
+}
+
 // Events for the node to pack. Each event gets its own response, with request IDs counting up from `first_request_id`.
 type PublishEvents struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -5591,7 +5664,7 @@ type PublishEvents struct {
 
 func (x *PublishEvents) Reset() {
 	*x = PublishEvents{}
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5603,7 +5676,7 @@ func (x *PublishEvents) String() string {
 func (*PublishEvents) ProtoMessage() {}
 
 func (x *PublishEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5616,7 +5689,7 @@ func (x *PublishEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishEvents.ProtoReflect.Descriptor instead.
 func (*PublishEvents) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PublishEvents) GetFirstRequestId() uint64 {
@@ -5643,7 +5716,7 @@ type PublishBatches struct {
 
 func (x *PublishBatches) Reset() {
 	*x = PublishBatches{}
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5655,7 +5728,7 @@ func (x *PublishBatches) String() string {
 func (*PublishBatches) ProtoMessage() {}
 
 func (x *PublishBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5668,7 +5741,7 @@ func (x *PublishBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatches.ProtoReflect.Descriptor instead.
 func (*PublishBatches) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PublishBatches) GetBatches() []*EventBatch {
@@ -5690,8 +5763,8 @@ type EventBatch struct {
 	Partition uint32 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	// Sequence number of the first event. Each partition of a producer session counts events from 0.
 	FirstSequence uint64 `protobuf:"varint,3,opt,name=first_sequence,json=firstSequence,proto3" json:"first_sequence,omitempty"`
-	// 1 to 4,096 events with the same `deliver_at_ms`. Several events may have 1 MiB in total. On a topic that
-	// deduplicates, an event with an `id` must be alone.
+	// 1 to 4,096 events with the same `deliver_at_ms`. Several events may have 1 MiB in total. See also
+	// `OpenProducerResponse.batches_ids`.
 	Events []*Event `protobuf:"bytes,4,rep,name=events,proto3" json:"events,omitempty"`
 	// Makes the publish conditional. The batch must have exactly one event, and `ack` must not be ACCEPTED.
 	Condition     *Condition `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`
@@ -5701,7 +5774,7 @@ type EventBatch struct {
 
 func (x *EventBatch) Reset() {
 	*x = EventBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5713,7 +5786,7 @@ func (x *EventBatch) String() string {
 func (*EventBatch) ProtoMessage() {}
 
 func (x *EventBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5726,7 +5799,7 @@ func (x *EventBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventBatch.ProtoReflect.Descriptor instead.
 func (*EventBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *EventBatch) GetRequestId() uint64 {
@@ -5776,7 +5849,7 @@ type PublishStreamResponse struct {
 
 func (x *PublishStreamResponse) Reset() {
 	*x = PublishStreamResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5788,7 +5861,7 @@ func (x *PublishStreamResponse) String() string {
 func (*PublishStreamResponse) ProtoMessage() {}
 
 func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5801,7 +5874,7 @@ func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamResponse.ProtoReflect.Descriptor instead.
 func (*PublishStreamResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PublishStreamResponse) GetAnswers() []*PublishAnswer {
@@ -5827,7 +5900,7 @@ type PublishOpened struct {
 
 func (x *PublishOpened) Reset() {
 	*x = PublishOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5839,7 +5912,7 @@ func (x *PublishOpened) String() string {
 func (*PublishOpened) ProtoMessage() {}
 
 func (x *PublishOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5852,7 +5925,7 @@ func (x *PublishOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpened.ProtoReflect.Descriptor instead.
 func (*PublishOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PublishOpened) GetTopic() *Topic {
@@ -5879,7 +5952,7 @@ type PublishAnswer struct {
 
 func (x *PublishAnswer) Reset() {
 	*x = PublishAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5891,7 +5964,7 @@ func (x *PublishAnswer) String() string {
 func (*PublishAnswer) ProtoMessage() {}
 
 func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5904,7 +5977,7 @@ func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishAnswer.ProtoReflect.Descriptor instead.
 func (*PublishAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PublishAnswer) GetRequestId() uint64 {
@@ -5973,7 +6046,7 @@ type RejectedEvent struct {
 
 func (x *RejectedEvent) Reset() {
 	*x = RejectedEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5985,7 +6058,7 @@ func (x *RejectedEvent) String() string {
 func (*RejectedEvent) ProtoMessage() {}
 
 func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5998,7 +6071,7 @@ func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedEvent.ProtoReflect.Descriptor instead.
 func (*RejectedEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RejectedEvent) GetIndex() uint32 {
@@ -6026,7 +6099,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6038,7 +6111,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6051,7 +6124,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *OpenProducerRequest) GetName() string {
@@ -6068,14 +6141,17 @@ type OpenProducerResponse struct {
 	ProducerEpoch uint32 `protobuf:"varint,2,opt,name=producer_epoch,json=producerEpoch,proto3" json:"producer_epoch,omitempty"`
 	// The compression formats that the producer may use. Empty while the cluster may contain nodes that cannot read
 	// compressed batches.
-	Compressions  []Compression `protobuf:"varint,90,rep,packed,name=compressions,proto3,enum=weft.v1.Compression" json:"compressions,omitempty"`
+	Compressions []Compression `protobuf:"varint,90,rep,packed,name=compressions,proto3,enum=weft.v1.Compression" json:"compressions,omitempty"`
+	// If false, as until an upgrade is finalized, an event with an `id` must be alone in an uncompressed batch if its topic
+	// deduplicates.
+	BatchesIds    bool `protobuf:"varint,3,opt,name=batches_ids,json=batchesIds,proto3" json:"batches_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OpenProducerResponse) Reset() {
 	*x = OpenProducerResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6087,7 +6163,7 @@ func (x *OpenProducerResponse) String() string {
 func (*OpenProducerResponse) ProtoMessage() {}
 
 func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6100,7 +6176,7 @@ func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerResponse.ProtoReflect.Descriptor instead.
 func (*OpenProducerResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *OpenProducerResponse) GetProducerId() uint64 {
@@ -6124,6 +6200,13 @@ func (x *OpenProducerResponse) GetCompressions() []Compression {
 	return nil
 }
 
+func (x *OpenProducerResponse) GetBatchesIds() bool {
+	if x != nil {
+		return x.BatchesIds
+	}
+	return false
+}
+
 type SubscribeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Frame:
@@ -6142,7 +6225,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6154,7 +6237,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6167,7 +6250,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SubscribeRequest) GetFrame() isSubscribeRequest_Frame {
@@ -6363,7 +6446,7 @@ type SubscribeOpen struct {
 
 func (x *SubscribeOpen) Reset() {
 	*x = SubscribeOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6375,7 +6458,7 @@ func (x *SubscribeOpen) String() string {
 func (*SubscribeOpen) ProtoMessage() {}
 
 func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6388,7 +6471,7 @@ func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpen.ProtoReflect.Descriptor instead.
 func (*SubscribeOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SubscribeOpen) GetTopic() string {
@@ -6593,7 +6676,7 @@ type Claims struct {
 
 func (x *Claims) Reset() {
 	*x = Claims{}
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6605,7 +6688,7 @@ func (x *Claims) String() string {
 func (*Claims) ProtoMessage() {}
 
 func (x *Claims) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6618,7 +6701,7 @@ func (x *Claims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claims.ProtoReflect.Descriptor instead.
 func (*Claims) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Claims) GetConsumerId() uint64 {
@@ -6653,7 +6736,7 @@ type Watch struct {
 
 func (x *Watch) Reset() {
 	*x = Watch{}
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6665,7 +6748,7 @@ func (x *Watch) String() string {
 func (*Watch) ProtoMessage() {}
 
 func (x *Watch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6678,7 +6761,7 @@ func (x *Watch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Watch.ProtoReflect.Descriptor instead.
 func (*Watch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Watch) GetDeletionsFrom() map[uint32]uint64 {
@@ -6704,7 +6787,7 @@ type OffsetRange struct {
 
 func (x *OffsetRange) Reset() {
 	*x = OffsetRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6716,7 +6799,7 @@ func (x *OffsetRange) String() string {
 func (*OffsetRange) ProtoMessage() {}
 
 func (x *OffsetRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6729,7 +6812,7 @@ func (x *OffsetRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetRange.ProtoReflect.Descriptor instead.
 func (*OffsetRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *OffsetRange) GetPartition() uint32 {
@@ -6782,7 +6865,7 @@ type AckFrame struct {
 
 func (x *AckFrame) Reset() {
 	*x = AckFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6794,7 +6877,7 @@ func (x *AckFrame) String() string {
 func (*AckFrame) ProtoMessage() {}
 
 func (x *AckFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6807,7 +6890,7 @@ func (x *AckFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFrame.ProtoReflect.Descriptor instead.
 func (*AckFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AckFrame) GetRequestId() uint64 {
@@ -6853,7 +6936,7 @@ type AckPublishFrame struct {
 
 func (x *AckPublishFrame) Reset() {
 	*x = AckPublishFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6865,7 +6948,7 @@ func (x *AckPublishFrame) String() string {
 func (*AckPublishFrame) ProtoMessage() {}
 
 func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6878,7 +6961,7 @@ func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublishFrame.ProtoReflect.Descriptor instead.
 func (*AckPublishFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AckPublishFrame) GetRequestId() uint64 {
@@ -6915,7 +6998,7 @@ type AckPublish struct {
 
 func (x *AckPublish) Reset() {
 	*x = AckPublish{}
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6927,7 +7010,7 @@ func (x *AckPublish) String() string {
 func (*AckPublish) ProtoMessage() {}
 
 func (x *AckPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6940,7 +7023,7 @@ func (x *AckPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublish.ProtoReflect.Descriptor instead.
 func (*AckPublish) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AckPublish) GetRanges() []*OffsetRange {
@@ -6977,7 +7060,7 @@ type Output struct {
 
 func (x *Output) Reset() {
 	*x = Output{}
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6989,7 +7072,7 @@ func (x *Output) String() string {
 func (*Output) ProtoMessage() {}
 
 func (x *Output) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7002,7 +7085,7 @@ func (x *Output) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Output.ProtoReflect.Descriptor instead.
 func (*Output) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Output) GetTopic() string {
@@ -7045,7 +7128,7 @@ type NackFrame struct {
 
 func (x *NackFrame) Reset() {
 	*x = NackFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7057,7 +7140,7 @@ func (x *NackFrame) String() string {
 func (*NackFrame) ProtoMessage() {}
 
 func (x *NackFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7070,7 +7153,7 @@ func (x *NackFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackFrame.ProtoReflect.Descriptor instead.
 func (*NackFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *NackFrame) GetRanges() []*OffsetRange {
@@ -7118,7 +7201,7 @@ type ExtendFrame struct {
 
 func (x *ExtendFrame) Reset() {
 	*x = ExtendFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7130,7 +7213,7 @@ func (x *ExtendFrame) String() string {
 func (*ExtendFrame) ProtoMessage() {}
 
 func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7143,7 +7226,7 @@ func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendFrame.ProtoReflect.Descriptor instead.
 func (*ExtendFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ExtendFrame) GetRanges() []*OffsetRange {
@@ -7173,7 +7256,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7185,7 +7268,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7198,7 +7281,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SubscribeResponse) GetFrame() isSubscribeResponse_Frame {
@@ -7363,7 +7446,7 @@ type SubscribeSettings struct {
 
 func (x *SubscribeSettings) Reset() {
 	*x = SubscribeSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7375,7 +7458,7 @@ func (x *SubscribeSettings) String() string {
 func (*SubscribeSettings) ProtoMessage() {}
 
 func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7388,7 +7471,7 @@ func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeSettings.ProtoReflect.Descriptor instead.
 func (*SubscribeSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SubscribeSettings) GetTopic() *Topic {
@@ -7422,7 +7505,7 @@ type ObservedFrame struct {
 
 func (x *ObservedFrame) Reset() {
 	*x = ObservedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7434,7 +7517,7 @@ func (x *ObservedFrame) String() string {
 func (*ObservedFrame) ProtoMessage() {}
 
 func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7447,7 +7530,7 @@ func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedFrame.ProtoReflect.Descriptor instead.
 func (*ObservedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ObservedFrame) GetEvents() []*StoredEvent {
@@ -7481,7 +7564,7 @@ type SubscribeOpened struct {
 
 func (x *SubscribeOpened) Reset() {
 	*x = SubscribeOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[87]
+	mi := &file_weft_v1_events_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7493,7 +7576,7 @@ func (x *SubscribeOpened) String() string {
 func (*SubscribeOpened) ProtoMessage() {}
 
 func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[87]
+	mi := &file_weft_v1_events_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7506,7 +7589,7 @@ func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpened.ProtoReflect.Descriptor instead.
 func (*SubscribeOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SubscribeOpened) GetTopic() *Topic {
@@ -7575,7 +7658,7 @@ type DeliveryFrame struct {
 
 func (x *DeliveryFrame) Reset() {
 	*x = DeliveryFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[88]
+	mi := &file_weft_v1_events_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7587,7 +7670,7 @@ func (x *DeliveryFrame) String() string {
 func (*DeliveryFrame) ProtoMessage() {}
 
 func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[88]
+	mi := &file_weft_v1_events_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7600,7 +7683,7 @@ func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryFrame.ProtoReflect.Descriptor instead.
 func (*DeliveryFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DeliveryFrame) GetDeliveries() []*Delivery {
@@ -7632,7 +7715,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_weft_v1_events_proto_msgTypes[89]
+	mi := &file_weft_v1_events_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7644,7 +7727,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[89]
+	mi := &file_weft_v1_events_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7657,7 +7740,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{89}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Delivery) GetPartition() uint32 {
@@ -7725,7 +7808,7 @@ type PackedFrame struct {
 
 func (x *PackedFrame) Reset() {
 	*x = PackedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[90]
+	mi := &file_weft_v1_events_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7737,7 +7820,7 @@ func (x *PackedFrame) String() string {
 func (*PackedFrame) ProtoMessage() {}
 
 func (x *PackedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[90]
+	mi := &file_weft_v1_events_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7750,7 +7833,7 @@ func (x *PackedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackedFrame.ProtoReflect.Descriptor instead.
 func (*PackedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{90}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *PackedFrame) GetPartition() uint32 {
@@ -7792,7 +7875,7 @@ type AckAnswer struct {
 
 func (x *AckAnswer) Reset() {
 	*x = AckAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[91]
+	mi := &file_weft_v1_events_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7804,7 +7887,7 @@ func (x *AckAnswer) String() string {
 func (*AckAnswer) ProtoMessage() {}
 
 func (x *AckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[91]
+	mi := &file_weft_v1_events_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7817,7 +7900,7 @@ func (x *AckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckAnswer.ProtoReflect.Descriptor instead.
 func (*AckAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{91}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *AckAnswer) GetRequestId() uint64 {
@@ -7846,7 +7929,7 @@ type AckRefusal struct {
 
 func (x *AckRefusal) Reset() {
 	*x = AckRefusal{}
-	mi := &file_weft_v1_events_proto_msgTypes[92]
+	mi := &file_weft_v1_events_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7858,7 +7941,7 @@ func (x *AckRefusal) String() string {
 func (*AckRefusal) ProtoMessage() {}
 
 func (x *AckRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[92]
+	mi := &file_weft_v1_events_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7871,7 +7954,7 @@ func (x *AckRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRefusal.ProtoReflect.Descriptor instead.
 func (*AckRefusal) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{92}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *AckRefusal) GetRange() *OffsetRange {
@@ -7904,7 +7987,7 @@ type EpochFrame struct {
 
 func (x *EpochFrame) Reset() {
 	*x = EpochFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[93]
+	mi := &file_weft_v1_events_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7916,7 +7999,7 @@ func (x *EpochFrame) String() string {
 func (*EpochFrame) ProtoMessage() {}
 
 func (x *EpochFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[93]
+	mi := &file_weft_v1_events_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7929,7 +8012,7 @@ func (x *EpochFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochFrame.ProtoReflect.Descriptor instead.
 func (*EpochFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{93}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *EpochFrame) GetPartition() uint32 {
@@ -8001,21 +8084,22 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"_compactedB\x13\n" +
 	"\x11_compact_after_msB\x10\n" +
 	"\x0e_tombstones_msB\x14\n" +
-	"\x12_compact_within_ms\"\xbb\x03\n" +
+	"\x12_compact_within_ms\"\xd4\x03\n" +
 	"\x12CreateTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
 	"partitions\x18\x02 \x01(\rR\n" +
 	"partitions\x12&\n" +
 	"\x0fevent_bytes_max\x18\x03 \x01(\rR\reventBytesMax\x12\x1c\n" +
-	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12&\n" +
-	"\x0fdedup_window_ms\x182 \x01(\rR\rdedupWindowMs\x120\n" +
+	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12+\n" +
+	"\x0fdedup_window_ms\x182 \x01(\rH\x00R\rdedupWindowMs\x88\x01\x01\x120\n" +
 	"\tretention\x188 \x01(\v2\x12.weft.v1.RetentionR\tretention\x127\n" +
 	"\vpartitioner\x18\x82\x01 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\x12V\n" +
 	"\x0ekafka_settings\x18\xc0\x01 \x03(\v2..weft.v1.CreateTopicRequest.KafkaSettingsEntryR\rkafkaSettings\x1a@\n" +
 	"\x12KafkaSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa3\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x12\n" +
+	"\x10_dedup_window_ms\"\xa3\x04\n" +
 	"\x15ConfigureTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12+\n" +
@@ -8386,7 +8470,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\rPublishResult\x12,\n" +
 	"\areceipt\x18\x01 \x01(\v2\x10.weft.v1.ReceiptH\x00R\areceipt\x12&\n" +
 	"\x05error\x18\x02 \x01(\v2\x0e.weft.v1.ErrorH\x00R\x05errorB\b\n" +
-	"\x06result\"\xd7\x02\n" +
+	"\x06result\"\x90\x03\n" +
 	"\aReceipt\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x1b\n" +
 	"\x06offset\x18\x02 \x01(\x04H\x00R\x06offset\x88\x01\x01\x12\x14\n" +
@@ -8397,9 +8481,15 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\rfsynced_zones\x18\a \x03(\tR\ffsyncedZones\x12\x1c\n" +
 	"\tduplicate\x18\b \x01(\bR\tduplicate\x12\x1b\n" +
 	"\x06ticket\x18< \x01(\x04H\x01R\x06ticket\x88\x01\x01\x12*\n" +
-	"\ahandled\x182 \x03(\v2\x10.weft.v1.HandledR\ahandledB\t\n" +
+	"\ahandled\x182 \x03(\v2\x10.weft.v1.HandledR\ahandled\x127\n" +
+	"\n" +
+	"duplicates\x18\t \x03(\v2\x17.weft.v1.DuplicateEventR\n" +
+	"duplicatesB\t\n" +
 	"\a_offsetB\t\n" +
-	"\a_ticket\"\x93\x01\n" +
+	"\a_ticket\"R\n" +
+	"\x0eDuplicateEvent\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\rR\x05index\x12*\n" +
+	"\areceipt\x18\x02 \x01(\v2\x10.weft.v1.ReceiptR\areceipt\"\x93\x01\n" +
 	"\aHandled\x12\x14\n" +
 	"\x05event\x18\x01 \x01(\rR\x05event\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12,\n" +
@@ -8441,12 +8531,13 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"producerId\x12%\n" +
 	"\x0eproducer_epoch\x18\b \x01(\rR\rproducerEpoch\x12.\n" +
 	"\x12follows_partitions\x18\xbe\x01 \x01(\bR\x11followsPartitions\x12*\n" +
-	"\x10known_partitions\x18\xbf\x01 \x01(\rR\x0fknownPartitions\"c\n" +
+	"\x10known_partitions\x18\xbf\x01 \x01(\rR\x0fknownPartitions\"|\n" +
 	"\fPublishBatch\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\x04R\trequestId\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\rR\tpartition\x12\x16\n" +
-	"\x06packed\x18\x03 \x01(\fR\x06packed\"a\n" +
+	"\x06packed\x18\x03 \x01(\fR\x06packed\x12\x17\n" +
+	"\ais_copy\x18\x04 \x01(\bR\x06isCopy\"a\n" +
 	"\rPublishEvents\x12(\n" +
 	"\x10first_request_id\x18\x01 \x01(\x04R\x0efirstRequestId\x12&\n" +
 	"\x06events\x18\x02 \x03(\v2\x0e.weft.v1.EventR\x06events\"?\n" +
@@ -8476,12 +8567,14 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12$\n" +
 	"\x05error\x18\x02 \x01(\v2\x0e.weft.v1.ErrorR\x05error\")\n" +
 	"\x13OpenProducerRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x98\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xb9\x01\n" +
 	"\x14OpenProducerResponse\x12\x1f\n" +
 	"\vproducer_id\x18\x01 \x01(\x04R\n" +
 	"producerId\x12%\n" +
 	"\x0eproducer_epoch\x18\x02 \x01(\rR\rproducerEpoch\x128\n" +
-	"\fcompressions\x18Z \x03(\x0e2\x14.weft.v1.CompressionR\fcompressions\"\xbb\x02\n" +
+	"\fcompressions\x18Z \x03(\x0e2\x14.weft.v1.CompressionR\fcompressions\x12\x1f\n" +
+	"\vbatches_ids\x18\x03 \x01(\bR\n" +
+	"batchesIds\"\xbb\x02\n" +
 	"\x10SubscribeRequest\x12,\n" +
 	"\x04open\x18\x01 \x01(\v2\x16.weft.v1.SubscribeOpenH\x00R\x04open\x12\x18\n" +
 	"\x06credit\x18\x02 \x01(\x04H\x00R\x06credit\x12%\n" +
@@ -8715,7 +8808,7 @@ func file_weft_v1_events_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_events_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
 var file_weft_v1_events_proto_goTypes = []any{
 	(Partitioner)(0),                  // 0: weft.v1.Partitioner
 	(GroupOrder)(0),                   // 1: weft.v1.GroupOrder
@@ -8780,63 +8873,64 @@ var file_weft_v1_events_proto_goTypes = []any{
 	(*PublishResponse)(nil),           // 60: weft.v1.PublishResponse
 	(*PublishResult)(nil),             // 61: weft.v1.PublishResult
 	(*Receipt)(nil),                   // 62: weft.v1.Receipt
-	(*Handled)(nil),                   // 63: weft.v1.Handled
-	(*RequestEvent)(nil),              // 64: weft.v1.RequestEvent
-	(*RequestReplies)(nil),            // 65: weft.v1.RequestReplies
-	(*ReplyEvent)(nil),                // 66: weft.v1.ReplyEvent
-	(*ReplyAnswer)(nil),               // 67: weft.v1.ReplyAnswer
-	(*PublishStreamRequest)(nil),      // 68: weft.v1.PublishStreamRequest
-	(*PublishOpen)(nil),               // 69: weft.v1.PublishOpen
-	(*PublishBatch)(nil),              // 70: weft.v1.PublishBatch
-	(*PublishEvents)(nil),             // 71: weft.v1.PublishEvents
-	(*PublishBatches)(nil),            // 72: weft.v1.PublishBatches
-	(*EventBatch)(nil),                // 73: weft.v1.EventBatch
-	(*PublishStreamResponse)(nil),     // 74: weft.v1.PublishStreamResponse
-	(*PublishOpened)(nil),             // 75: weft.v1.PublishOpened
-	(*PublishAnswer)(nil),             // 76: weft.v1.PublishAnswer
-	(*RejectedEvent)(nil),             // 77: weft.v1.RejectedEvent
-	(*OpenProducerRequest)(nil),       // 78: weft.v1.OpenProducerRequest
-	(*OpenProducerResponse)(nil),      // 79: weft.v1.OpenProducerResponse
-	(*SubscribeRequest)(nil),          // 80: weft.v1.SubscribeRequest
-	(*SubscribeOpen)(nil),             // 81: weft.v1.SubscribeOpen
-	(*Claims)(nil),                    // 82: weft.v1.Claims
-	(*Watch)(nil),                     // 83: weft.v1.Watch
-	(*OffsetRange)(nil),               // 84: weft.v1.OffsetRange
-	(*AckFrame)(nil),                  // 85: weft.v1.AckFrame
-	(*AckPublishFrame)(nil),           // 86: weft.v1.AckPublishFrame
-	(*AckPublish)(nil),                // 87: weft.v1.AckPublish
-	(*Output)(nil),                    // 88: weft.v1.Output
-	(*NackFrame)(nil),                 // 89: weft.v1.NackFrame
-	(*ExtendFrame)(nil),               // 90: weft.v1.ExtendFrame
-	(*SubscribeResponse)(nil),         // 91: weft.v1.SubscribeResponse
-	(*SubscribeSettings)(nil),         // 92: weft.v1.SubscribeSettings
-	(*ObservedFrame)(nil),             // 93: weft.v1.ObservedFrame
-	(*SubscribeOpened)(nil),           // 94: weft.v1.SubscribeOpened
-	(*DeliveryFrame)(nil),             // 95: weft.v1.DeliveryFrame
-	(*Delivery)(nil),                  // 96: weft.v1.Delivery
-	(*PackedFrame)(nil),               // 97: weft.v1.PackedFrame
-	(*AckAnswer)(nil),                 // 98: weft.v1.AckAnswer
-	(*AckRefusal)(nil),                // 99: weft.v1.AckRefusal
-	(*EpochFrame)(nil),                // 100: weft.v1.EpochFrame
-	nil,                               // 101: weft.v1.Topic.KafkaSettingsEntry
-	nil,                               // 102: weft.v1.CreateTopicRequest.KafkaSettingsEntry
-	nil,                               // 103: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
-	nil,                               // 104: weft.v1.Event.HeadersEntry
-	nil,                               // 105: weft.v1.GetKeyResponse.EndOffsetsEntry
-	nil,                               // 106: weft.v1.SubscribeOpen.OffsetsEntry
-	nil,                               // 107: weft.v1.Watch.DeletionsFromEntry
-	nil,                               // 108: weft.v1.SubscribeOpened.OffsetsEntry
-	(*Error)(nil),                     // 109: weft.v1.Error
+	(*DuplicateEvent)(nil),            // 63: weft.v1.DuplicateEvent
+	(*Handled)(nil),                   // 64: weft.v1.Handled
+	(*RequestEvent)(nil),              // 65: weft.v1.RequestEvent
+	(*RequestReplies)(nil),            // 66: weft.v1.RequestReplies
+	(*ReplyEvent)(nil),                // 67: weft.v1.ReplyEvent
+	(*ReplyAnswer)(nil),               // 68: weft.v1.ReplyAnswer
+	(*PublishStreamRequest)(nil),      // 69: weft.v1.PublishStreamRequest
+	(*PublishOpen)(nil),               // 70: weft.v1.PublishOpen
+	(*PublishBatch)(nil),              // 71: weft.v1.PublishBatch
+	(*PublishEvents)(nil),             // 72: weft.v1.PublishEvents
+	(*PublishBatches)(nil),            // 73: weft.v1.PublishBatches
+	(*EventBatch)(nil),                // 74: weft.v1.EventBatch
+	(*PublishStreamResponse)(nil),     // 75: weft.v1.PublishStreamResponse
+	(*PublishOpened)(nil),             // 76: weft.v1.PublishOpened
+	(*PublishAnswer)(nil),             // 77: weft.v1.PublishAnswer
+	(*RejectedEvent)(nil),             // 78: weft.v1.RejectedEvent
+	(*OpenProducerRequest)(nil),       // 79: weft.v1.OpenProducerRequest
+	(*OpenProducerResponse)(nil),      // 80: weft.v1.OpenProducerResponse
+	(*SubscribeRequest)(nil),          // 81: weft.v1.SubscribeRequest
+	(*SubscribeOpen)(nil),             // 82: weft.v1.SubscribeOpen
+	(*Claims)(nil),                    // 83: weft.v1.Claims
+	(*Watch)(nil),                     // 84: weft.v1.Watch
+	(*OffsetRange)(nil),               // 85: weft.v1.OffsetRange
+	(*AckFrame)(nil),                  // 86: weft.v1.AckFrame
+	(*AckPublishFrame)(nil),           // 87: weft.v1.AckPublishFrame
+	(*AckPublish)(nil),                // 88: weft.v1.AckPublish
+	(*Output)(nil),                    // 89: weft.v1.Output
+	(*NackFrame)(nil),                 // 90: weft.v1.NackFrame
+	(*ExtendFrame)(nil),               // 91: weft.v1.ExtendFrame
+	(*SubscribeResponse)(nil),         // 92: weft.v1.SubscribeResponse
+	(*SubscribeSettings)(nil),         // 93: weft.v1.SubscribeSettings
+	(*ObservedFrame)(nil),             // 94: weft.v1.ObservedFrame
+	(*SubscribeOpened)(nil),           // 95: weft.v1.SubscribeOpened
+	(*DeliveryFrame)(nil),             // 96: weft.v1.DeliveryFrame
+	(*Delivery)(nil),                  // 97: weft.v1.Delivery
+	(*PackedFrame)(nil),               // 98: weft.v1.PackedFrame
+	(*AckAnswer)(nil),                 // 99: weft.v1.AckAnswer
+	(*AckRefusal)(nil),                // 100: weft.v1.AckRefusal
+	(*EpochFrame)(nil),                // 101: weft.v1.EpochFrame
+	nil,                               // 102: weft.v1.Topic.KafkaSettingsEntry
+	nil,                               // 103: weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	nil,                               // 104: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	nil,                               // 105: weft.v1.Event.HeadersEntry
+	nil,                               // 106: weft.v1.GetKeyResponse.EndOffsetsEntry
+	nil,                               // 107: weft.v1.SubscribeOpen.OffsetsEntry
+	nil,                               // 108: weft.v1.Watch.DeletionsFromEntry
+	nil,                               // 109: weft.v1.SubscribeOpened.OffsetsEntry
+	(*Error)(nil),                     // 110: weft.v1.Error
 }
 var file_weft_v1_events_proto_depIdxs = []int32{
 	8,   // 0: weft.v1.Topic.retention:type_name -> weft.v1.Retention
 	0,   // 1: weft.v1.Topic.partitioner:type_name -> weft.v1.Partitioner
-	101, // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
+	102, // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
 	8,   // 3: weft.v1.CreateTopicRequest.retention:type_name -> weft.v1.Retention
 	0,   // 4: weft.v1.CreateTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	102, // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	103, // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
 	8,   // 6: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
-	103, // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	104, // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
 	6,   // 8: weft.v1.TruncateTopicRequest.before:type_name -> weft.v1.StartAt
 	13,  // 9: weft.v1.TruncateTopicResponse.partitions:type_name -> weft.v1.TruncatedPartition
 	7,   // 10: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
@@ -8854,7 +8948,7 @@ var file_weft_v1_events_proto_depIdxs = []int32{
 	23,  // 22: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
 	28,  // 23: weft.v1.ListPendingEventsResponse.events:type_name -> weft.v1.PendingEvent
 	36,  // 24: weft.v1.PendingEvent.holder:type_name -> weft.v1.GroupMember
-	84,  // 25: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
+	85,  // 25: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
 	2,   // 26: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
 	6,   // 27: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
 	33,  // 28: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
@@ -8868,130 +8962,132 @@ var file_weft_v1_events_proto_depIdxs = []int32{
 	43,  // 36: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
 	22,  // 37: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
 	7,   // 38: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
-	104, // 39: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
+	105, // 39: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
 	54,  // 40: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
 	53,  // 41: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
 	55,  // 42: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
-	105, // 43: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
+	106, // 43: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
 	3,   // 44: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
 	53,  // 45: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
 	56,  // 46: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
 	61,  // 47: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
 	62,  // 48: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
-	109, // 49: weft.v1.PublishResult.error:type_name -> weft.v1.Error
+	110, // 49: weft.v1.PublishResult.error:type_name -> weft.v1.Error
 	3,   // 50: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
-	63,  // 51: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
-	4,   // 52: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
-	53,  // 53: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
-	3,   // 54: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
-	53,  // 55: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
-	53,  // 56: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
-	69,  // 57: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
-	70,  // 58: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
-	71,  // 59: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
-	72,  // 60: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
-	3,   // 61: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
-	53,  // 62: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
-	73,  // 63: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
-	53,  // 64: weft.v1.EventBatch.events:type_name -> weft.v1.Event
-	56,  // 65: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
-	76,  // 66: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
-	75,  // 67: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
-	7,   // 68: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
-	62,  // 69: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
-	109, // 70: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
-	77,  // 71: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
-	109, // 72: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
-	5,   // 73: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
-	81,  // 74: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
-	85,  // 75: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
-	89,  // 76: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
-	90,  // 77: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
-	86,  // 78: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
-	6,   // 79: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
-	106, // 80: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
-	5,   // 81: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
-	83,  // 82: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
-	82,  // 83: weft.v1.SubscribeOpen.claims:type_name -> weft.v1.Claims
-	84,  // 84: weft.v1.Claims.ranges:type_name -> weft.v1.OffsetRange
-	107, // 85: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
-	84,  // 86: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
-	87,  // 87: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
-	84,  // 88: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
-	88,  // 89: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
-	53,  // 90: weft.v1.Output.event:type_name -> weft.v1.Event
-	84,  // 91: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
-	84,  // 92: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
-	94,  // 93: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
-	95,  // 94: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
-	97,  // 95: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
-	98,  // 96: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
-	100, // 97: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
-	93,  // 98: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
-	92,  // 99: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
-	7,   // 100: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
-	22,  // 101: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
-	55,  // 102: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
-	7,   // 103: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
-	108, // 104: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
-	22,  // 105: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
-	83,  // 106: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
-	96,  // 107: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
-	99,  // 108: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
-	84,  // 109: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
-	109, // 110: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
-	84,  // 111: weft.v1.EpochFrame.kept:type_name -> weft.v1.OffsetRange
-	9,   // 112: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
-	16,  // 113: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
-	49,  // 114: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
-	10,  // 115: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
-	11,  // 116: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
-	14,  // 117: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
-	51,  // 118: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
-	44,  // 119: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
-	24,  // 120: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
-	46,  // 121: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
-	47,  // 122: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
-	25,  // 123: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
-	26,  // 124: weft.v1.Topics.ListPendingEvents:input_type -> weft.v1.ListPendingEventsRequest
-	29,  // 125: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
-	31,  // 126: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
-	39,  // 127: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
-	59,  // 128: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
-	68,  // 129: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
-	78,  // 130: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
-	80,  // 131: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
-	64,  // 132: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
-	66,  // 133: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
-	57,  // 134: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
-	7,   // 135: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
-	17,  // 136: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
-	50,  // 137: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
-	7,   // 138: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
-	12,  // 139: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
-	15,  // 140: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
-	52,  // 141: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
-	45,  // 142: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
-	22,  // 143: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
-	34,  // 144: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
-	48,  // 145: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
-	22,  // 146: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
-	27,  // 147: weft.v1.Topics.ListPendingEvents:output_type -> weft.v1.ListPendingEventsResponse
-	30,  // 148: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
-	32,  // 149: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
-	40,  // 150: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
-	60,  // 151: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
-	74,  // 152: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
-	79,  // 153: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
-	91,  // 154: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
-	65,  // 155: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
-	67,  // 156: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
-	58,  // 157: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
-	135, // [135:158] is the sub-list for method output_type
-	112, // [112:135] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	64,  // 51: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
+	63,  // 52: weft.v1.Receipt.duplicates:type_name -> weft.v1.DuplicateEvent
+	62,  // 53: weft.v1.DuplicateEvent.receipt:type_name -> weft.v1.Receipt
+	4,   // 54: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
+	53,  // 55: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
+	3,   // 56: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
+	53,  // 57: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
+	53,  // 58: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
+	70,  // 59: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
+	71,  // 60: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
+	72,  // 61: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
+	73,  // 62: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
+	3,   // 63: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
+	53,  // 64: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
+	74,  // 65: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
+	53,  // 66: weft.v1.EventBatch.events:type_name -> weft.v1.Event
+	56,  // 67: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
+	77,  // 68: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
+	76,  // 69: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
+	7,   // 70: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
+	62,  // 71: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
+	110, // 72: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
+	78,  // 73: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
+	110, // 74: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
+	5,   // 75: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
+	82,  // 76: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
+	86,  // 77: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
+	90,  // 78: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
+	91,  // 79: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
+	87,  // 80: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
+	6,   // 81: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
+	107, // 82: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
+	5,   // 83: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
+	84,  // 84: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
+	83,  // 85: weft.v1.SubscribeOpen.claims:type_name -> weft.v1.Claims
+	85,  // 86: weft.v1.Claims.ranges:type_name -> weft.v1.OffsetRange
+	108, // 87: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
+	85,  // 88: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
+	88,  // 89: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
+	85,  // 90: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
+	89,  // 91: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
+	53,  // 92: weft.v1.Output.event:type_name -> weft.v1.Event
+	85,  // 93: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
+	85,  // 94: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
+	95,  // 95: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
+	96,  // 96: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
+	98,  // 97: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
+	99,  // 98: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
+	101, // 99: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
+	94,  // 100: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
+	93,  // 101: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
+	7,   // 102: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
+	22,  // 103: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
+	55,  // 104: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
+	7,   // 105: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
+	109, // 106: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
+	22,  // 107: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
+	84,  // 108: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
+	97,  // 109: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
+	100, // 110: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
+	85,  // 111: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
+	110, // 112: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
+	85,  // 113: weft.v1.EpochFrame.kept:type_name -> weft.v1.OffsetRange
+	9,   // 114: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
+	16,  // 115: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
+	49,  // 116: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
+	10,  // 117: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
+	11,  // 118: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
+	14,  // 119: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
+	51,  // 120: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
+	44,  // 121: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
+	24,  // 122: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
+	46,  // 123: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
+	47,  // 124: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
+	25,  // 125: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
+	26,  // 126: weft.v1.Topics.ListPendingEvents:input_type -> weft.v1.ListPendingEventsRequest
+	29,  // 127: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
+	31,  // 128: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
+	39,  // 129: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
+	59,  // 130: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
+	69,  // 131: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
+	79,  // 132: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
+	81,  // 133: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
+	65,  // 134: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
+	67,  // 135: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
+	57,  // 136: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
+	7,   // 137: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
+	17,  // 138: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
+	50,  // 139: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
+	7,   // 140: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
+	12,  // 141: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
+	15,  // 142: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
+	52,  // 143: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
+	45,  // 144: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
+	22,  // 145: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
+	34,  // 146: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
+	48,  // 147: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
+	22,  // 148: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
+	27,  // 149: weft.v1.Topics.ListPendingEvents:output_type -> weft.v1.ListPendingEventsResponse
+	30,  // 150: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
+	32,  // 151: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
+	40,  // 152: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
+	60,  // 153: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
+	75,  // 154: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
+	80,  // 155: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
+	92,  // 156: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
+	66,  // 157: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
+	68,  // 158: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
+	58,  // 159: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
+	137, // [137:160] is the sub-list for method output_type
+	114, // [114:137] is the sub-list for method input_type
+	114, // [114:114] is the sub-list for extension type_name
+	114, // [114:114] is the sub-list for extension extendee
+	0,   // [0:114] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_events_proto_init() }
@@ -9001,6 +9097,7 @@ func file_weft_v1_events_proto_init() {
 	}
 	file_weft_v1_errors_proto_init()
 	file_weft_v1_events_proto_msgTypes[1].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[2].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[3].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[4].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[12].OneofWrappers = []any{}
@@ -9017,17 +9114,17 @@ func file_weft_v1_events_proto_init() {
 		(*PublishResult_Error)(nil),
 	}
 	file_weft_v1_events_proto_msgTypes[55].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[61].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[62].OneofWrappers = []any{
 		(*PublishStreamRequest_Open)(nil),
 		(*PublishStreamRequest_Batch)(nil),
 		(*PublishStreamRequest_Events)(nil),
 		(*PublishStreamRequest_Batches)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[69].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[70].OneofWrappers = []any{
 		(*PublishAnswer_Receipt)(nil),
 		(*PublishAnswer_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[73].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[74].OneofWrappers = []any{
 		(*SubscribeRequest_Open)(nil),
 		(*SubscribeRequest_Credit)(nil),
 		(*SubscribeRequest_Ack)(nil),
@@ -9036,8 +9133,8 @@ func file_weft_v1_events_proto_init() {
 		(*SubscribeRequest_AckPublish)(nil),
 		(*SubscribeRequest_Window)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[74].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[84].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[75].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[85].OneofWrappers = []any{
 		(*SubscribeResponse_Opened)(nil),
 		(*SubscribeResponse_Deliveries)(nil),
 		(*SubscribeResponse_Packed)(nil),
@@ -9054,7 +9151,7 @@ func file_weft_v1_events_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_events_proto_rawDesc), len(file_weft_v1_events_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   102,
+			NumMessages:   103,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -101,7 +101,7 @@ class Driver:
 
     async def create_topic(self, command: Json) -> None:
         options = present(command, "partitions", "compacted", "event_bytes_max", "partitioner")
-        window = command.get("dedup_window_ms", 0) / 1000
+        window = command["dedup_window_ms"] / 1000 if "dedup_window_ms" in command else None
         await self.client(command).create_topic(command["topic"], dedup_window=window, **options)
 
     async def describe_topic(self, command: Json) -> Json:

@@ -16,7 +16,7 @@ export interface TopicOptions extends CallOptions {
     compacted?: boolean;
     /** The maximum size of an encoded event: at most 8 MiB. Defaults to 1 MiB. */
     eventBytesMax?: number;
-    /** How long event IDs are remembered for deduplication, in milliseconds. Defaults to 0, which disables it. */
+    /** How long event IDs are remembered for deduplication, in milliseconds. Defaults to 2 minutes; 0 disables it. */
     dedupWindowMs?: number;
     /** Defaults to `murmur2`, which maps keys to partitions as Kafka does. */
     partitioner?: "weft" | "murmur2";
@@ -81,7 +81,7 @@ export class TopicAdmin {
 
     /**
      * Adds partitions until the topic has `count`. Most keys move, so their new events can overtake older ones. Rejects
-     * with `FAILED_PRECONDITION` if the topic is compacted, deduplicates or stores files.
+     * with `FAILED_PRECONDITION` if the topic is compacted or stores files.
      */
     async setPartitions(name: string, count: number, options: CallOptions = {}): Promise<pb.Topic> {
         const partitions = checkInteger("count", count, 1, 1024);

@@ -78,8 +78,9 @@ func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *comma
 }
 
 func createTopic(ctx context.Context, client *weft.Client, cmd *command) error {
-	options := []weft.TopicOption{
-		weft.WithPartitions(cmd.Partitions), weft.WithEventBytesMax(cmd.EventBytesMax), weft.WithDedupWindow(millis(cmd.DedupWindowMs)),
+	options := []weft.TopicOption{weft.WithPartitions(cmd.Partitions), weft.WithEventBytesMax(cmd.EventBytesMax)}
+	if cmd.DedupWindowMs != 0 {
+		options = append(options, weft.WithDedupWindow(millis(cmd.DedupWindowMs)))
 	}
 	if cmd.Compacted {
 		options = append(options, weft.WithCompaction())

@@ -45,7 +45,7 @@ class TopicAdmin:
         retention: float = 0,
         retention_bytes: int = 0,
         event_bytes_max: int = 1 << 20,
-        dedup_window: float = 0,
+        dedup_window: float | None = None,
         partitioner: Literal["weft", "murmur2"] = "murmur2",
         exist_ok: bool = False,
         timeout: float | None = None,
@@ -58,7 +58,8 @@ class TopicAdmin:
             retention: Seconds after which events are deleted; 0 keeps them.
             retention_bytes: The size of a partition above which its oldest events are deleted; 0 for no limit.
             event_bytes_max: The maximum size of an encoded event, at most 8 MiB.
-            dedup_window: Seconds for which an event with the same `source` and `id` is not stored again.
+            dedup_window: Seconds for which an event with the same `source` and `id` is not stored again. The
+                default is 120, and 0 disables deduplication.
             partitioner: "murmur2" places keys as Kafka's Java client does.
             exist_ok: Returns an existing topic unchanged, instead of raising TOPIC_EXISTS.
         """
@@ -67,7 +68,7 @@ class TopicAdmin:
             namespace=self.namespace,
             partitions=in_range("partitions", partitions, 1, 1024),
             event_bytes_max=in_range("event_bytes_max", event_bytes_max),
-            dedup_window_ms=to_millis("dedup_window", dedup_window),
+            dedup_window_ms=None if dedup_window is None else to_millis("dedup_window", dedup_window),
             partitioner=choose("partitioner", partitioner, _PARTITIONERS),
         )
         if compacted or retention or retention_bytes:
@@ -93,7 +94,7 @@ class TopicAdmin:
     async def set_partitions(self, topic: str, count: int, *, timeout: float | None = None) -> events_pb2.Topic:
         """Adds partitions until the topic has `count`. Most keys move, so their new events can overtake older ones.
 
-        Raises FAILED_PRECONDITION if the topic is compacted, deduplicates or stores files.
+        Raises FAILED_PRECONDITION if the topic is compacted or stores files.
         """
         request = events_pb2.ConfigureTopicRequest(
             name=topic, namespace=self.namespace, partitions=in_range("count", count, 1, 1024)

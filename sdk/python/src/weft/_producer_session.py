@@ -68,6 +68,7 @@ class ProducerSession:
         self._intake_since = math.inf
         self._last_error: WeftError | None = None
         self._failures = 0
+        self._batches_ids = False
         self._session_lock = asyncio.Lock()
         self._sendable = Signal()
 
@@ -159,6 +160,7 @@ class ProducerSession:
                 session = await self._connection.call("Events/OpenProducer", request, events_pb2.OpenProducerResponse)
                 self._open.producer_id = session.producer_id
                 self._open.producer_epoch = session.producer_epoch
+                self._batches_ids = session.batches_ids
 
     async def _use_stream(self) -> None:
         """Publishes on one stream. Always ends with an error."""
@@ -173,6 +175,7 @@ class ProducerSession:
             first_keyless = random.randrange(topic.partitions)
             state = self._state or ProducerState(topic, self._settings.linger, first_keyless, self._connection.metrics)
             state.configure(topic)
+            state.batches_ids = self._batches_ids
             self._state = state
             self._is_streaming = True
             self._last_error = None

@@ -46,6 +46,7 @@ class ProducerState:
         self._queues: dict[int, PartitionQueue] = {}
         self._active: dict[int, PartitionQueue] = {}
         self._last_request_id = 0
+        self.batches_ids = False
         self.configure(topic)
 
     @property
@@ -73,7 +74,7 @@ class ProducerState:
         queue = self._active.get(partition) or self._activate(partition, now)
         self.buffered_bytes += event.cost
 
-        is_alone = bool(identity) or event.condition is not None
+        is_alone = (bool(identity) and not self.batches_ids) or event.condition is not None
         if queue.unnumbered:
             batch = queue.unnumbered[-1]
             fits = batch.size + size <= BATCH_BYTES and len(batch.events) < BATCH_EVENTS_MAX

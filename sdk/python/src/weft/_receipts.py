@@ -56,7 +56,7 @@ def split_receipt(receipt: events_pb2.Receipt, count: int) -> list[Receipt]:
         result = HandledResult(entry.group, _OUTCOMES.get(entry.outcome, "UNSPECIFIED"), entry.result, entry.reason)
         handled[entry.event] = (*handled.get(entry.event, ()), result)
 
-    return [
+    receipts = [
         Receipt(
             partition,
             None if offset is None else offset + index,
@@ -65,5 +65,8 @@ def split_receipt(receipt: events_pb2.Receipt, count: int) -> list[Receipt]:
             level,
             handled.get(index, ()),
         )
-        for index in range(count)
+        for index in range(count - len(receipt.duplicates))
     ]
+    for repeated in receipt.duplicates:
+        receipts.insert(repeated.index, split_receipt(repeated.receipt, 1)[0])
+    return receipts

@@ -59,20 +59,19 @@ export class Batch {
         this.bytes += fieldSize(event.encoded.length);
     }
 
-    /** Fails the rejected events, and gives the others consecutive offsets or tickets. */
+    /** Fails the rejected events, gives duplicates their original receipts, and the others consecutive positions. */
     complete(receipt: pb.Receipt, rejected: pb.RejectedEvent[]): void {
         const errors = new Map(rejected.map((event) => [event.index, event.error]));
-        const outcomes = outcomesByEvent(receipt);
-        const ack = ackLevelOf(receipt.ack);
-        let { offset, ticket } = receipt;
-        let stored = 0;
+        const originals = new Map(receipt.duplicates.map((event) => [event.index, event.receipt]));
+        const stored: PendingEvent[] = [];
+        let valid = 0;
         this.events.splice(0).forEach((event, index) => {
             if (errors.size > 0 && errors.has(index)) return event.fail(fromProto(errors.get(index)));
-            const handled = outcomes[stored++] ?? NO_OUTCOMES;
-            event.succeed({ partition: this.partition, offset, ticket, ack, duplicate: receipt.duplicate, handled });
-            if (offset !== undefined) offset++;
-            if (ticket !== undefined) ticket++;
+            const original = originals.get(valid++);
+            if (original) succeedAll([event], original);
+            else stored.push(event);
         });
+        succeedAll(stored, receipt);
     }
 
     /** Removes and fails the events of one producer. The batch must not have a sequence number yet. */
@@ -157,4 +156,17 @@ function encodeFrame(parts: FramePart[], frameBytes: number): Buffer {
         for (const event of batch.events) writer.bytes(BATCH_EVENT_FIELD, event.encoded);
     }
     return writer.view();
+}
+
+/** Gives the events that a receipt covers their consecutive offsets or tickets. */
+function succeedAll(events: PendingEvent[], receipt: pb.Receipt): void {
+    const outcomes = outcomesByEvent(receipt);
+    const ack = ackLevelOf(receipt.ack);
+    const { partition, duplicate } = receipt;
+    let { offset, ticket } = receipt;
+    events.forEach((event, index) => {
+        event.succeed({ partition, offset, ticket, ack, duplicate, handled: outcomes[index] ?? NO_OUTCOMES });
+        if (offset !== undefined) offset++;
+        if (ticket !== undefined) ticket++;
+    });
 }

@@ -8,7 +8,7 @@ import { STREAM_HEARTBEAT_MS } from "../connection/stream-monitor.js";
 import { closedError, fromProto, isStaleToken, toWeftError, WeftError } from "../errors.js";
 import { WeftEvent } from "../event.js";
 import * as pb from "../generated/weft/v1/events_pb.js";
-import { decodeEvent, encodedKey } from "../wire/events.js";
+import { decodeEvent, encodedKey, hasEncodedId } from "../wire/events.js";
 import { type Batch, encodeFrames, type PendingEvent } from "./batch.js";
 import { PartitionQueue } from "./partition-queue.js";
 import { loadWeftPartitioner, murmur2Partitioner, type PartitionFunction } from "./partitioner.js";
@@ -43,6 +43,8 @@ export class ProducerSession {
     /** The owners of the events, one for each open producer that uses the session. */
     private readonly owners = new Set<object>();
     private readonly stopping = sharedController();
+    /** Whether the cluster deduplicates batches of several events. */
+    private batchesIds = false;
     /** Events that wait for the topic's settings. */
     private backlog: PendingEvent[] = [];
     private readonly queues = new Map<number, PartitionQueue>();
@@ -82,11 +84,11 @@ export class ProducerSession {
 
         let key = encodedKey(event.encoded);
         let mustBeAlone = event.condition !== undefined;
-        if (topic.dedupWindowMs > 0) {
-            const { id, source } = decodeEvent(event.encoded, new WeftEvent());
-            if (id) {
-                mustBeAlone = true;
-                key ??= Buffer.from(`${source}\0${id}`);
+        if (topic.dedupWindowMs > 0 && hasEncodedId(event.encoded)) {
+            mustBeAlone ||= !this.batchesIds;
+            if (key === undefined) {
+                const { id, source } = decodeEvent(event.encoded, new WeftEvent());
+                key = Buffer.from(`${source}\0${id}`);
             }
         }
         const queue = this.queue(key ? this.partitionOf(key, this.partitions) : this.nextKeyless++ % this.partitions);
@@ -133,6 +135,7 @@ export class ProducerSession {
         const weftPartitioner = await loadWeftPartitioner();
         const options = { idempotent: true, timeoutMs, signal };
         const identity = await unary(this.connection, pb.Events.method.openProducer, { name }, options);
+        this.batchesIds = identity.batchesIds;
         const error = await keepStreaming(this.connection, {
             description: `producer of topic ${this.settings.topic}`,
             stop: signal,

@@ -93,6 +93,17 @@ export function encodedKey(encoded: Buffer): Buffer | undefined {
     return reader.bytes();
 }
 
+/** Returns whether an event from {@link encodeEvent} has an ID, which follows its key and its data. */
+export function hasEncodedId(encoded: Buffer): boolean {
+    const reader = new WireReader(encoded);
+    while (reader.position < encoded.length) {
+        const tag = reader.varint();
+        if (tag >>> 3 >= 3) return tag >>> 3 === 3;
+        reader.skip(tag);
+    }
+    return false;
+}
+
 /** Reads the fields of an `Event` up to position `end`. Its key and data are views of the reader's buffer. */
 export function readEvent<Target extends WeftEvent>(reader: WireReader, end: number, event: Target): Target {
     while (reader.position < end) {

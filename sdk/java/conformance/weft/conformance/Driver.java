@@ -267,8 +267,10 @@ public final class Driver {
   private static void configure(Json command, CreateTopicRequest.Builder request) {
     request
         .setPartitions(command.integer("partitions"))
-        .setEventBytesMax(command.integer("event_bytes_max"))
-        .setDedupWindowMs(command.integer("dedup_window_ms"));
+        .setEventBytesMax(command.integer("event_bytes_max"));
+    if (command.integer("dedup_window_ms") != 0) {
+      request.setDedupWindowMs(command.integer("dedup_window_ms"));
+    }
     if (command.flag("compacted")) {
       request.getRetentionBuilder().setCompacted(true);
     }

@@ -283,8 +283,8 @@ class Topic(_message.Message):
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
     dedup_window_ms: _builtins.int
     """Deduplication window in milliseconds; 0 disables deduplication. An event with the same `source` and `id` as one
-    stored in the same partition within the window is not stored again, and gets the original receipt. Events without
-    an `id` are always stored.
+    stored with the same key within the window is not stored again, and gets the original receipt. Events without
+    an `id`, and Kafka's records, are always stored.
     """
     partitioner: Global___Partitioner.ValueType
     """The function that maps keys to partitions. UNSPECIFIED means WEFT."""
@@ -459,9 +459,7 @@ class CreateTopicRequest(_message.Message):
     namespace: _builtins.str
     """Defaults to "default"."""
     dedup_window_ms: _builtins.int
-    """Deduplication window in milliseconds: at most 86,400,000 (one day). 0, the default, disables deduplication. Each
-    shard remembers at most 100,000 IDs and evicts the oldest first.
-    """
+    """Deduplication window in milliseconds: at most 86,400,000 (one day). 0 disables deduplication. Defaults to 120,000."""
     partitioner: Global___Partitioner.ValueType
     """The function that maps keys to partitions. It cannot be changed later. Defaults to MURMUR2."""
     @_builtins.property
@@ -479,16 +477,18 @@ class CreateTopicRequest(_message.Message):
         partitions: _builtins.int = ...,
         event_bytes_max: _builtins.int = ...,
         namespace: _builtins.str = ...,
-        dedup_window_ms: _builtins.int = ...,
+        dedup_window_ms: _builtins.int | None = ...,
         retention: Global___Retention | None = ...,
         partitioner: Global___Partitioner.ValueType = ...,
         kafka_settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["retention", b"retention"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "dedup_window_ms", b"dedup_window_ms", "retention", b"retention"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "retention", b"retention"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "retention", b"retention"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__dedup_window_ms: _TypeAlias = _typing.Literal["dedup_window_ms"]  # noqa: Y015
+    _WhichOneofArgType__dedup_window_ms: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__dedup_window_ms) -> _WhichOneofReturnType__dedup_window_ms | None: ...
 
 Global___CreateTopicRequest: _TypeAlias = CreateTopicRequest  # noqa: Y015
 
@@ -539,7 +539,7 @@ class ConfigureTopicRequest(_message.Message):
     partitions: _builtins.int
     """Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
     partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
-    is compacted, deduplicates or stores files.
+    is compacted or stores files.
     """
     @_builtins.property
     def retention(self) -> Global___Retention: ...
@@ -2529,6 +2529,7 @@ class Receipt(_message.Message):
     DUPLICATE_FIELD_NUMBER: _builtins.int
     TICKET_FIELD_NUMBER: _builtins.int
     HANDLED_FIELD_NUMBER: _builtins.int
+    DUPLICATES_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
     offset: _builtins.int
     """Offset of the first event. Absent with ACCEPTED and for delayed events."""
@@ -2556,6 +2557,12 @@ class Receipt(_message.Message):
     def handled(self) -> _containers.RepeatedCompositeFieldContainer[Global___Handled]:
         """With HANDLED, the outcome for each event and group, sorted by event and group."""
 
+    @_builtins.property
+    def duplicates(self) -> _containers.RepeatedCompositeFieldContainer[Global___DuplicateEvent]:
+        """The events of a batch whose IDs were already stored, sorted by index. The other fields cover only the remaining
+        events, in order. Always empty in the receipt of a single event.
+        """
+
     def __init__(
         self,
         *,
@@ -2569,10 +2576,11 @@ class Receipt(_message.Message):
         duplicate: _builtins.bool = ...,
         ticket: _builtins.int | None = ...,
         handled: _abc.Iterable[Global___Handled] | None = ...,
+        duplicates: _abc.Iterable[Global___DuplicateEvent] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "offset", b"offset", "ticket", b"ticket"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "ack", b"ack", "count", b"count", "duplicate", b"duplicate", "epoch", b"epoch", "fsynced_nodes", b"fsynced_nodes", "fsynced_zones", b"fsynced_zones", "handled", b"handled", "offset", b"offset", "partition", b"partition", "ticket", b"ticket"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "ack", b"ack", "count", b"count", "duplicate", b"duplicate", "duplicates", b"duplicates", "epoch", b"epoch", "fsynced_nodes", b"fsynced_nodes", "fsynced_zones", b"fsynced_zones", "handled", b"handled", "offset", b"offset", "partition", b"partition", "ticket", b"ticket"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
     _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
@@ -2584,6 +2592,34 @@ class Receipt(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ticket) -> _WhichOneofReturnType__ticket | None: ...
 
 Global___Receipt: _TypeAlias = Receipt  # noqa: Y015
+
+@_typing.final
+class DuplicateEvent(_message.Message):
+    """An event of a batch that was not stored, because its ID is within the deduplication window."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: _builtins.int
+    RECEIPT_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
+    """Zero-based index among the events of the batch that were not rejected."""
+    @_builtins.property
+    def receipt(self) -> Global___Receipt:
+        """The original receipt. It has no offset if the batch was resent after the window."""
+
+    def __init__(
+        self,
+        *,
+        index: _builtins.int = ...,
+        receipt: Global___Receipt | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["receipt", b"receipt"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "receipt", b"receipt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DuplicateEvent: _TypeAlias = DuplicateEvent  # noqa: Y015
 
 @_typing.final
 class Handled(_message.Message):
@@ -2837,21 +2873,25 @@ class PublishBatch(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     PARTITION_FIELD_NUMBER: _builtins.int
     PACKED_FIELD_NUMBER: _builtins.int
+    IS_COPY_FIELD_NUMBER: _builtins.int
     request_id: _builtins.int
     """Chosen by the client and echoed in the response."""
     partition: _builtins.int
     packed: _builtins.bytes
     """The batch header and body. These bytes are passed to the disks and to subscribers without re-encoding."""
+    is_copy: _builtins.bool
+    """The events were copied from another log, so all are stored even if their IDs repeat."""
     def __init__(
         self,
         *,
         request_id: _builtins.int = ...,
         partition: _builtins.int = ...,
         packed: _builtins.bytes = ...,
+        is_copy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["packed", b"packed", "partition", b"partition", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_copy", b"is_copy", "packed", b"packed", "partition", b"partition", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2928,8 +2968,8 @@ class EventBatch(_message.Message):
     """Sequence number of the first event. Each partition of a producer session counts events from 0."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
-        """1 to 4,096 events with the same `deliver_at_ms`. Several events may have 1 MiB in total. On a topic that
-        deduplicates, an event with an `id` must be alone.
+        """1 to 4,096 events with the same `deliver_at_ms`. Several events may have 1 MiB in total. See also
+        `OpenProducerResponse.batches_ids`.
         """
 
     @_builtins.property
@@ -3091,9 +3131,14 @@ class OpenProducerResponse(_message.Message):
     PRODUCER_ID_FIELD_NUMBER: _builtins.int
     PRODUCER_EPOCH_FIELD_NUMBER: _builtins.int
     COMPRESSIONS_FIELD_NUMBER: _builtins.int
+    BATCHES_IDS_FIELD_NUMBER: _builtins.int
     producer_id: _builtins.int
     """Never 0."""
     producer_epoch: _builtins.int
+    batches_ids: _builtins.bool
+    """If false, as until an upgrade is finalized, an event with an `id` must be alone in an uncompressed batch if its topic
+    deduplicates.
+    """
     @_builtins.property
     def compressions(self) -> _containers.RepeatedScalarFieldContainer[Global___Compression.ValueType]:
         """The compression formats that the producer may use. Empty while the cluster may contain nodes that cannot read
@@ -3106,10 +3151,11 @@ class OpenProducerResponse(_message.Message):
         producer_id: _builtins.int = ...,
         producer_epoch: _builtins.int = ...,
         compressions: _abc.Iterable[Global___Compression.ValueType] | None = ...,
+        batches_ids: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compressions", b"compressions", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches_ids", b"batches_ids", "compressions", b"compressions", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.OptionalLong;
 import weft.WeftException.Code;
 import weft.WeftException.RetryClass;
+import weft.v1.DuplicateEvent;
 import weft.v1.EventBatch;
 import weft.v1.Handled;
 import weft.v1.PublishAnswer;
@@ -94,7 +95,7 @@ final class PartitionQueue {
   }
 
   /** Appends the batches to send now, in order, and marks them as in flight. */
-  void takeReady(long nowMs, boolean deduplicates, List<Batch> ready) {
+  void takeReady(long nowMs, boolean idsAlone, List<Batch> ready) {
     if (mustResend) {
       if (nowMs < wakeAtMs()) {
         return;
@@ -105,10 +106,10 @@ final class PartitionQueue {
     boolean isDue = window.isEmpty() || nowMs >= lingerUntilMs;
     while (!unbatched.isEmpty() && window.size() < WINDOW_BATCHES) {
       boolean isFull = unbatchedBytes >= BATCH_BYTES || unbatched.size() >= BATCH_EVENTS_MAX;
-      if (!isDue && !isFull && !travelsAlone(unbatched.peek(), deduplicates)) {
+      if (!isDue && !isFull && !travelsAlone(unbatched.peek(), idsAlone)) {
         return;
       }
-      Batch batch = nextBatch(deduplicates);
+      Batch batch = nextBatch(idsAlone);
       window.add(batch);
       send(batch, ready);
     }
@@ -121,7 +122,7 @@ final class PartitionQueue {
     ready.add(batch);
   }
 
-  private Batch nextBatch(boolean deduplicates) {
+  private Batch nextBatch(boolean idsAlone) {
     Batch batch = new Batch();
     PendingEvent first = unbatched.peek();
     PendingEvent next;
@@ -131,8 +132,8 @@ final class PartitionQueue {
       batch.bytes += pending.bytes;
       next = unbatched.peek();
     } while (next != null
-        && !travelsAlone(first, deduplicates)
-        && !travelsAlone(next, deduplicates)
+        && !travelsAlone(first, idsAlone)
+        && !travelsAlone(next, idsAlone)
         && next.event.getDeliverAtMs() == first.event.getDeliverAtMs()
         && batch.bytes + next.bytes <= BATCH_BYTES
         && batch.events.size() < BATCH_EVENTS_MAX);
@@ -141,21 +142,17 @@ final class PartitionQueue {
     return batch;
   }
 
-  private static boolean travelsAlone(PendingEvent pending, boolean deduplicates) {
-    return pending.condition != null || deduplicates && !pending.event.getId().isEmpty();
+  private static boolean travelsAlone(PendingEvent pending, boolean idsAlone) {
+    return pending.condition != null || idsAlone && !pending.event.getId().isEmpty();
   }
 
-  /** Gives each event of a batch its receipt or its rejection. */
-  void onReceipt(Batch batch, PublishAnswer answer, long nowMs) {
-    for (RejectedEvent rejected : answer.getRejectedList()) {
-      batch.events.get(rejected.getIndex()).error = Errors.fromProto(rejected.getError());
-    }
-    Receipt receipt = answer.getReceipt();
+  /** Gives the events that have no receipt yet the consecutive offsets or tickets of one. */
+  private static void giveReceipts(List<PendingEvent> events, Receipt receipt) {
     List<Handled> outcomes = receipt.getHandledList();
     int stored = 0;
     int outcomesEnd = 0;
-    for (PendingEvent pending : batch.events) {
-      if (pending.error != null) {
+    for (PendingEvent pending : events) {
+      if (pending.receipt != null) {
         continue;
       }
       int outcomesStart = outcomesEnd;
@@ -164,7 +161,7 @@ final class PartitionQueue {
       }
       pending.receipt =
           new PublishReceipt(
-              partition,
+              receipt.getPartition(),
               receipt.hasOffset()
                   ? OptionalLong.of(receipt.getOffset() + stored)
                   : OptionalLong.empty(),
@@ -178,6 +175,18 @@ final class PartitionQueue {
                   : List.copyOf(outcomes.subList(outcomesStart, outcomesEnd)));
       stored++;
     }
+  }
+
+  /** Gives each event of a batch its receipt or its rejection. */
+  void onReceipt(Batch batch, PublishAnswer answer, long nowMs) {
+    for (RejectedEvent rejected : answer.getRejectedList()) {
+      batch.events.get(rejected.getIndex()).error = Errors.fromProto(rejected.getError());
+    }
+    List<PendingEvent> valid = batch.events.stream().filter(it -> it.error == null).toList();
+    for (DuplicateEvent duplicate : answer.getReceipt().getDuplicatesList()) {
+      giveReceipts(List.of(valid.get(duplicate.getIndex())), duplicate.getReceipt());
+    }
+    giveReceipts(valid, answer.getReceipt());
 
     batch.isInFlight = false;
     batch.isResolved = true;

@@ -169,7 +169,7 @@ final class ProducerSession
     long nextWakeMs = Long.MAX_VALUE;
     List<Batch> ready = new ArrayList<>();
     for (PartitionQueue partition : partitions) {
-      partition.takeReady(nowMs, topic.getDedupWindowMs() != 0, ready);
+      partition.takeReady(nowMs, topic.getDedupWindowMs() != 0 && !identity.getBatchesIds(), ready);
       nextWakeMs = Math.min(nextWakeMs, partition.wakeAtMs());
     }
     sendFrames(ready);

@@ -88,7 +88,7 @@ public final class TopicAdmin {
 
   /**
    * Adds partitions until a topic has this count. Most keys move, so their new events can overtake
-   * older ones. Fails with {@code FAILED_PRECONDITION} if the topic is compacted, deduplicates or
+   * older ones. Fails with {@code FAILED_PRECONDITION} if the topic is compacted or
    * stores files.
    */
   public Topic setPartitions(String name, int count) {
