@@ -94,6 +94,10 @@ impl State {
         self.check_slots_total(&record)?;
         self.check_thrift_sessions(&record, known.iter().flat_map(|it| self.instances_of(it)).map(|it| &**it))?;
         self.check_alias_holders(&record)?;
+        // A restore creates services as they were.
+        if known.is_some() {
+            self.check_public_routes(&previous, &record)?;
+        }
         let has_new_names = known.is_none() || command.set_routes || !command.grpc_services.is_empty();
         if has_new_names {
             self.check_holders(namespace, &record.name, &record.grpc_services)?;

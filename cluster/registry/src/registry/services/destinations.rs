@@ -1,6 +1,7 @@
 //! How unmodified applications and browsers find services: by their aliases, and by their public routes.
 
 use imbl::{OrdMap, OrdSet};
+use weft_cluster_base::Feature;
 use weft_proto::internal::v1::ServiceRecord;
 use weft_proto::v1::{Balance, Error, Policy};
 
@@ -28,6 +29,10 @@ fn aliases(record: &ServiceRecord) -> impl Iterator<Item = &String> {
     record.policies.iter().flat_map(|policy| &policy.aliases)
 }
 
+fn is_exposed(record: &ServiceRecord) -> bool {
+    record.policies.iter().any(|policy| policy.public)
+}
+
 impl DestinationIndex {
     /// Replaces a service's entries. A service with policies is never removed, so nothing else changes the index.
     pub(super) fn update(&mut self, previous: Option<&ServiceRecord>, record: &ServiceRecord) {
@@ -43,7 +48,7 @@ impl DestinationIndex {
         }
 
         let key = (record.namespace.clone(), record.name.clone());
-        if record.policies.iter().any(|policy| policy.public) {
+        if is_exposed(record) {
             self.public.insert(key);
         } else {
             self.public.remove(&key);
@@ -97,6 +102,27 @@ impl State {
         let mut namespaces: Vec<&str> = self.destinations.public.iter().map(|(namespace, _)| &**namespace).collect();
         namespaces.dedup();
         namespaces.into_iter()
+    }
+
+    /// Checks that a change of a service makes no route public that is already public in another namespace.
+    ///
+    /// A tenant chooses its routes, so an administrator who exposes them can be unaware of that.
+    pub(super) fn check_public_routes(&self, before: &ServiceRecord, after: &ServiceRecord) -> Result<(), Error> {
+        if !is_exposed(after) || !self.supports(Feature::ExclusivePublicRoutes) {
+            return Ok(());
+        }
+        // The first lookup name is the service's own.
+        let routes = after.grpc_services.iter().skip(1);
+        for route in routes.filter(|route| !is_exposed(before) || !before.grpc_services.contains(route)) {
+            let others = self.public_namespaces().filter(|namespace| *namespace != after.namespace);
+            let mut holders = others.filter_map(|namespace| Some(self.service_of_grpc(namespace, route)?.record()));
+            if let Some(ServiceRecord { namespace, name, .. }) = holders.find(|holder| is_exposed(holder)) {
+                return Err(failed_precondition(format!(
+                    "the route {route:?} is public for service {name:?} of namespace {namespace}: change the route of one of them"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that no other service of its namespace has one of a service's aliases.

@@ -1,6 +1,5 @@
 //! Tests of aliases and public routes.
 
-use weft_cluster_base::Feature;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureService, PutInstance};
 use weft_proto::v1::Permission;
@@ -112,4 +111,22 @@ fn redirecting_or_exposing_calls_needs_more_than_serving_them() {
 fn settings_keep_their_bytes() {
     let policy = Policy { aliases: vec!["a:1".into()], public: true, external: true, ..Policy::default() };
     assert_eq!(prost::Message::encode_to_vec(&policy), b"\x82\x01\x03a:1\x88\x01\x01\x90\x01\x01");
+}
+
+#[test]
+fn a_route_is_public_in_one_namespace() {
+    let routed = |namespace: &str, route: &str, public| ConfigureService {
+        routes: vec![route.into()],
+        set_routes: true,
+        ..with_policy(namespace, "http:web", Policy { public, timeout_ms: 1, ..Policy::default() })
+    };
+    let level = Feature::ExclusivePublicRoutes.level();
+    for (level, is_rejected) in [(level - 1, false), (level, true)] {
+        let mut state = State { level, ..State::default() };
+        state.configure_service(&routed("shop", "http://shop.example", true)).expect("the route is free");
+        state.configure_service(&routed("ads", "http://shop.example", false)).expect("it is private");
+        assert_eq!(state.configure_service(&routed("ads", "http://shop.example", true)).is_err(), is_rejected);
+        state.configure_service(&routed("ads", "http://ads.example", true)).expect("another route");
+        state.configure_service(&routed("shop", "http://shop.example", true)).expect("nothing changes");
+    }
 }
