@@ -76,6 +76,7 @@ fn repeated_ids_are_stored_once_across_failovers_and_added_partitions() {
 
 async fn replace_after_growth(shared: WorkloadContext) -> turmoil::Result {
     let client = connect(&shared).await;
+    shared.phase.send_replace(Phase::Storm);
     let due_ms = client.topics().create(TOPIC, 1).await?.created_ms + 3_600_000;
     let reminder = |number| Event {
         deliver_at_ms: due_ms,

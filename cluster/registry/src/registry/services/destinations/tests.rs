@@ -118,7 +118,8 @@ fn a_route_is_public_in_one_namespace() {
     let routed = |namespace: &str, route: &str, public| ConfigureService {
         routes: vec![route.into()],
         set_routes: true,
-        ..with_policy(namespace, "http:web", Policy { public, timeout_ms: 1, ..Policy::default() })
+        timeout_ms: Some(1_000),
+        ..with_policy(namespace, "http:web", Policy { public, ..Policy::default() })
     };
     let level = Feature::ExclusivePublicRoutes.level();
     for (level, is_rejected) in [(level - 1, false), (level, true)] {
