@@ -10,12 +10,35 @@ pub(super) async fn set_service(
     service: &v1::Service,
     descriptors: Option<Bytes>,
 ) -> Result<(), Refusal> {
-    if !has_settings(service) && has_default_names(service) {
+    if service.name.starts_with("thrift:") && !service.thrift_sessions {
+        declare_balancing_per_call(&client.services(), &service.name).await?;
+    } else if !has_settings(service) && has_default_names(service) {
         // Its instances create it again.
         return Ok(());
     }
     let service = &with_original_defaults(service);
     create(&client.services(), service, request(service, descriptors)).await
+}
+
+/// Ends the sessions that a new Thrift service has. Keyed balancing declares that, and the mode stays when the service's own
+/// balancing replaces it.
+async fn declare_balancing_per_call(services: &Services, name: &str) -> Result<(), Refusal> {
+    match services.describe(name).await {
+        Ok(found) if found.service.as_ref().is_some_and(|service| !service.thrift_sessions) => return Ok(()),
+        Err(error) if error.code() != v1::ErrorCode::UnknownService => return Err(error),
+        _ => {}
+    }
+    let request = v1::ConfigureServiceRequest {
+        service: name.to_owned(),
+        balance: v1::Balance::Keyed.into(),
+        create: true,
+        ..Default::default()
+    };
+    match services.update(request).await {
+        // An instance of this cluster is registered for sessions, which overrides the backup.
+        Err(error) if error.code() == v1::ErrorCode::FailedPrecondition => Ok(()),
+        declared => declared.map(drop),
+    }
 }
 
 /// Removes a service's settings. Its instances stay registered, with their routes.
@@ -44,6 +67,7 @@ fn without_settings(service: &v1::Service) -> v1::Service {
         grpc_services: service.grpc_services.clone(),
         instances: service.instances,
         instances_healthy: service.instances_healthy,
+        thrift_sessions: service.thrift_sessions,
         balance: if service.balance() == v1::Balance::LeastRequest { service.balance } else { 0 },
         ..v1::Service::default()
     }
@@ -92,7 +116,7 @@ async fn create(
         ..request
     };
     services.update(request).await?;
-    // Routes and aliases alone do not keep a service without instances, so such a service stays retained.
+    // Routes, aliases and a Thrift mode alone do not keep a service without instances, so such a service stays retained.
     if !service.retained && has_settings(service) {
         // A change without `create` resets the flag.
         services.update(v1::ConfigureServiceRequest { service: service.name.clone(), ..Default::default() }).await?;

@@ -66,12 +66,18 @@ pub(crate) fn restored_backup(binary: &Path, release: Release) -> Result<Facts> 
 
 /// Release 3 lost the routes of HTTP services in a restore, and so recorded an incomplete export. The services must instead equal those
 /// of the cluster that was backed up. Its delayed event is stored only after the restore, so it gets an offset of the new history.
+/// Release 6 did not restore a Thrift service without settings, which is now created to keep its mode.
 fn expected_after_restore(release: Release) -> Result<Facts> {
     let is_services = |line: &String| line.starts_with("export services | ");
     let mut expected = facts::read(&release.path(release::BACKUP_EXPECTED))?;
     if release.0 == 3 {
         expected.retain(|line| !is_services(line) && line != "subscribe alarms | [0].offset = 0");
         expected.extend(facts::read(&release.path(release::DATA_EXPECTED))?.into_iter().filter(is_services));
+    }
+    if release.0 == 6 {
+        expected.remove("export services | [0].services = 9 items");
+        expected.insert("export services | [0].services[9].name = \"thrift:Hive\"".into());
+        expected.insert("export services | [0].services = 10 items".into());
     }
     Ok(expected)
 }

@@ -51,6 +51,8 @@ TRANSPORTS = {
     "zlib-in-frames": lambda io: TZlibTransport.TZlibTransport(TTransport.TFramedTransport(io)),
 }
 POOLED = ("--metadata", "thrift-connections=pooled")
+# The threads that each of two services at one server can use.
+THREADS = {"TSimpleServer": ("--metadata", "thrift-threads=1"), "TThreadPoolServer": ("--metadata", "thrift-threads=5")}
 HEADERS_ONLY = [THeaderTransport.THeaderClientType.HEADERS]
 HEADERS_OR_FRAMED = [*HEADERS_ONLY, THeaderTransport.THeaderClientType.FRAMED_BINARY]
 
@@ -172,8 +174,9 @@ def check_notes(client, send):
 def concurrent_clients(cluster, service, kind):
     """One server is registered as two services with different homes, so two nodes compete for its threads."""
     port = start(kind, hello.Processor(Handler()))
-    cluster.register(service, port, *POOLED)
-    cluster.register(f"{service}Local", port, *POOLED, node=cluster.args.node)
+    flags = (*POOLED, *THREADS.get(kind, ()))
+    cluster.register(service, port, *flags)
+    cluster.register(f"{service}Local", port, *flags, node=cluster.args.node)
 
     def run(number):
         with cluster.client(service + "Local" * (number % 2)) as client:

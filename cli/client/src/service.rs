@@ -175,7 +175,7 @@ async fn describe(client: &Client, name: &str, output: &mut Output) -> Result<()
         let traffic = stats.json(&service.name);
         return output.line(json!({
             "service": service_json(&service), "instances": instances, "traffic": traffic, "ownership": slots.json(),
-            "thrift_sessions": description.thrift_sessions,
+            "thrift_sessions": service.thrift_sessions,
         }));
     }
     print_settings(&service, &description, output)?;
@@ -196,7 +196,7 @@ fn print_settings(service: &Service, description: &ServiceDescription, output: &
         false => format!("gRPC {}", service.grpc_services.join(", ")),
     };
     output.line(format_args!("{}: {}, {protocol}", service.name, balance_name(service)))?;
-    if description.thrift_sessions {
+    if service.thrift_sessions {
         output.line("sessions: each client connection has its own server connection")?;
     }
     if !service.idempotent_methods.is_empty() {

@@ -137,13 +137,20 @@ impl Services {
             allow_empty_subsets: true,
             ..Default::default()
         };
-        self.send_settings(reset).await?;
+        self.send_settings(reset.clone()).await?;
         for instance in instances {
             let request = DeregisterInstanceRequest { instance: instance.id, ..Default::default() };
             match deregister(&self.client, request, None).await {
                 Err(error) if !gone(&error) => return Err(error),
                 _ => {}
             }
+        }
+        // A Thrift service that balances each call outlasts its instances, until another reset.
+        if reset.service.starts_with("thrift:")
+            && let Err(error) = self.send_settings(reset).await
+            && !gone(&error)
+        {
+            return Err(error);
         }
         Ok(())
     }

@@ -96,6 +96,7 @@ pub struct RegisterService {
     pub zone: Option<String>,
     /// Metadata entry, such as version=v2, which selects the instance for subsets. Repeatable. For a Thrift service,
     /// thrift-connections=pooled balances each call, and =session (the default for a new service) each client connection.
+    /// thrift-threads=N declares that a pooled server serves N connections at a time.
     #[arg(long = "metadata", value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub metadata: Vec<(String, String)>,
     /// Thrift services: comma-separated protocol (binary, compact or json), transport (framed, unframed, header,

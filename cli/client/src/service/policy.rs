@@ -164,9 +164,9 @@ fn section_field(section: PolicySection) -> &'static str {
 /// Sends a change. Warns if it ends the sessions of a Thrift service.
 pub(super) async fn update(client: &Client, request: ConfigureServiceRequest) -> Result<Service, weft_sdk::Error> {
     let name = request.service.clone();
-    let had_sessions = has_thrift_sessions(client, &name).await == Some(true);
+    let had_sessions = has_thrift_sessions(client, &name).await;
     let service = client.services().update(request).await?;
-    if had_sessions && has_thrift_sessions(client, &name).await == Some(false) {
+    if had_sessions && !service.thrift_sessions {
         eprintln!(
             "weft: warning: each call to {name} is now balanced on its own; if its servers keep a login or other state on a \
              connection, register them with --metadata thrift-connections=session"
@@ -175,11 +175,13 @@ pub(super) async fn update(client: &Client, request: ConfigureServiceRequest) ->
     Ok(service)
 }
 
-async fn has_thrift_sessions(client: &Client, service: &str) -> Option<bool> {
-    if !service.starts_with(THRIFT) {
-        return None;
-    }
-    Some(client.services().describe(service).await.ok()?.thrift_sessions)
+async fn has_thrift_sessions(client: &Client, service: &str) -> bool {
+    service.starts_with(THRIFT)
+        && client
+            .services()
+            .describe(service)
+            .await
+            .is_ok_and(|found| found.service.unwrap_or_default().thrift_sessions)
 }
 
 /// Returns one line for each section of each policy.

@@ -84,7 +84,7 @@ pub use services::{
 pub(crate) use shards::rebuilding_node;
 pub use shards::{involved_replicas, wanted_replicas};
 pub use slots::{DRAIN_TIMEOUT_DEFAULT, SlotSettings, current_epoch};
-pub use thrift_sessions::ThriftConnections;
+pub use thrift_sessions::{ThriftConnections, thrift_threads};
 pub use webhook::{Webhook, WebhookError};
 pub use write_mode::{REDIRECT_ADDRESSES_MAX, REDIRECT_DELAY, SWITCHED_MESSAGE};
 

@@ -244,7 +244,11 @@ impl State {
         let service = self.services.get_mut(&instance.namespace).and_then(|it| it.get_mut(&instance.service));
         let service = service.expect("an instance's service is there while the instance is");
         service.instances.remove(&instance.address);
-        self.remove_service_if_unused(&instance.namespace, &instance.service);
+        // Its next instance must find the mode. A change that leaves the service without settings removes it.
+        let record = service.record.clone();
+        if !self.has_pooled_mode(&record) {
+            self.remove_service_if_unused(&instance.namespace, &instance.service);
+        }
         DONE
     }
 

@@ -13,6 +13,8 @@ use super::{Service, State};
 
 /// The metadata key that selects the mode.
 const KEY: &str = "thrift-connections";
+/// The metadata key with the number of connections that a server serves at a time.
+const THREADS_KEY: &str = "thrift-threads";
 
 /// The relation between the connections of clients and those to a Thrift instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +45,24 @@ impl ThriftConnections {
     }
 }
 
+/// Returns the number of connections that a Thrift instance serves at a time, if its metadata declares one.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` if the value is not a positive number.
+pub fn thrift_threads(instance: &InstanceRecord) -> Result<Option<usize>, Error> {
+    let Some(text) = instance.metadata.get(THREADS_KEY) else { return Ok(None) };
+    match text.parse() {
+        Ok(threads @ 1..) => Ok(Some(threads)),
+        _ => Err(invalid(format!("metadata {THREADS_KEY} is {}: use a number of at least 1", shown(text)))),
+    }
+}
+
 impl State {
+    /// Returns whether a service balances each call, and would get sessions if it were created again.
+    pub(super) fn has_pooled_mode(&self, record: &ServiceRecord) -> bool {
+        record.name.starts_with(THRIFT) && !record.thrift_sessions && self.supports(Feature::DefaultThriftSessions)
+    }
+
     /// Returns whether each client connection to a service gets its own server connection.
     pub fn uses_thrift_sessions(&self, service: &Service) -> bool {
         let record = service.record();

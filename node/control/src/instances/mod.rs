@@ -188,6 +188,7 @@ impl InstanceManager {
         self.check_address(&instance.address).await?;
         if put.service.starts_with(THRIFT) {
             weft_cluster_registry::registry::ThriftConnections::of(&put.service, instance)?;
+            weft_cluster_registry::registry::thrift_threads(instance)?;
             // The first call detects an incomplete format, because a probe can crash a server.
             instance.thrift.get_or_insert_default();
         }

@@ -57,11 +57,6 @@ impl ConcurrencyLimit {
         self
     }
 
-    /// Returns how many more calls could start now.
-    pub(crate) fn available(&self) -> usize {
-        self.permits.available_permits()
-    }
-
     fn used(&self) -> usize {
         self.size.load(Ordering::Relaxed).saturating_sub(self.permits.available_permits())
     }

@@ -157,6 +157,25 @@ fn removed_service_settings_and_quotas_stay_removed_after_the_second_switch() {
 }
 
 #[test]
+fn thrift_services_keep_their_mode_after_a_switch() {
+    run(2147, 1, |sites| async move {
+        let services = sites.source.client.services();
+        let created = |name: &str| ConfigureServiceRequest { service: name.into(), create: true, ..Default::default() };
+        services.update(created("thrift:Hive")).await?;
+        let prices = ConfigureServiceRequest { set_idempotent_methods: true, ..created("thrift:Prices") };
+        let idempotent_methods = vec!["thrift:Prices/get".into()];
+        services.update(ConfigureServiceRequest { idempotent_methods, ..prices.clone() }).await?;
+        services.update(prices).await?;
+        let wanted = services.list().await?;
+        assert_eq!(Vec::from_iter(wanted.iter().map(|service| service.thrift_sessions)), [true, false]);
+
+        sites.switch().await?;
+        assert_eq!(sites.standby.client.services().list().await?, wanted);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_reversed_standby_can_be_promoted_before_its_first_round_and_confirms_no_old_commit() {
     run(2142, 1, |sites| async move {
         let source = &sites.source;

@@ -27,6 +27,7 @@ pub(super) fn service(view: &ClusterView, record: &ServiceRecord, known: Option<
         timeout_ms: record.timeout_ms,
         policies: record.policies.clone(),
         retained: record.retained,
+        thrift_sessions: record.thrift_sessions || known.is_some_and(|known| view.registry.uses_thrift_sessions(known)),
         instances: count(instances().count()),
         instances_healthy: count(instances().filter(|instance| callable(view, instance)).count()),
     }
@@ -45,7 +46,6 @@ pub(super) fn description(view: &ClusterView, known: &Service) -> v1::ServiceDes
     v1::ServiceDescription {
         service: Some(service(view, known.record(), Some(known))),
         instances,
-        thrift_sessions: view.registry.uses_thrift_sessions(known),
         ..Default::default()
     }
 }

@@ -46,7 +46,7 @@ impl OpenSession {
     /// has read them. A stopping node's network can disappear with the data that is still in its send buffers.
     pub(super) async fn close(mut self, wait_max: Duration) {
         if !self.has_sent_oneway_call {
-            return self.session.close(self.server).await;
+            return self.session.close(self.server);
         }
         let draining = async {
             self.server.shutdown().await?;

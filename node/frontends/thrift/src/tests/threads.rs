@@ -12,7 +12,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 /// The arguments of the calls that have finished, in that order.
 type Finished = Arc<Mutex<Vec<Vec<u8>>>>;
 
-/// Serves `threads` connections at a time, like `TThreadPoolServer`. `note` is oneway and slower than other methods.
+/// Serves `threads` connections at a time, like `TThreadPoolServer`. `note` is oneway and slower than `echo`, and `report` is slow.
 fn serve_with_threads(net: &MemoryNet, port: u16, threads: usize, finished: &Finished) {
     let mut accepted = net.take(port);
     let threads = Arc::new(Semaphore::new(threads));
@@ -27,7 +27,12 @@ fn serve_with_threads(net: &MemoryNet, port: u16, threads: usize, finished: &Fin
                 let mut buffer = BytesMut::new();
                 while let Some(message) = next(&mut io, &mut messages, &mut buffer).await {
                     let (head, body) = MessageHeader::split(&message.payload).expect("a call");
-                    sleep(if head.name == "note" { 3 * MILLISECOND } else { MILLISECOND }).await;
+                    let milliseconds = match head.name {
+                        "note" => 3,
+                        "report" => 150,
+                        _ => 1,
+                    };
+                    sleep(milliseconds * MILLISECOND).await;
                     finished.lock().push(body.to_vec());
                     if head.name != "note" {
                         let reply = MessageHeader { kind: MessageType::Reply, ..head }.join(&body);
@@ -37,6 +42,15 @@ fn serve_with_threads(net: &MemoryNet, port: u16, threads: usize, finished: &Fin
             });
         }
     });
+}
+
+/// Starts a node with one instance that has `threads` threads and declares them.
+async fn home_with_threads(threads: usize) -> (Arc<MemoryNet>, MeshTestNode<ThriftPool>) {
+    let (net, node) = home(&[80]).await;
+    let metadata = [("thrift-threads".into(), threads.to_string())].into();
+    instances(&node, &[InstanceRecord { metadata, ..record(1, node.id(), 80) }]);
+    serve_with_threads(&net, 80, threads, &Finished::default());
+    (net, node)
 }
 
 fn numbered(number: u32) -> Vec<u8> {
@@ -64,8 +78,7 @@ async fn check_order(client: &mut Client, kind: MessageType, rounds: u32, oneway
 #[tokio::test(start_paused = true)]
 async fn more_clients_than_threads_are_all_served_promptly() {
     for (threads, calls) in [(1, 1), (1, 100), (10, 1), (10, 100)] {
-        let (net, node) = home(&[80]).await;
-        serve_with_threads(&net, 80, threads, &Finished::default());
+        let (_net, node) = home_with_threads(threads).await;
         let frontend = frontend(&node, ThriftConfig::default());
         let run = async |mut client: Client| {
             for _ in 0..calls {
@@ -79,14 +92,41 @@ async fn more_clients_than_threads_are_all_served_promptly() {
 
 #[tokio::test(start_paused = true)]
 async fn successive_clients_of_one_thread_do_not_each_wait_for_an_idle_connection() {
-    let (net, node) = home(&[80]).await;
-    serve_with_threads(&net, 80, 1, &Finished::default());
+    let (_net, node) = home_with_threads(1).await;
     let frontend = frontend(&node, ThriftConfig::default());
     let began = Instant::now();
     for _ in 0..100 {
         assert_eq!(Client::connect(&frontend, Transport::Framed).invoke("echo", TEA).await, Ok(()));
     }
     assert!(began.elapsed() < 200 * MILLISECOND, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_take_turns_at_a_server_that_declares_no_threads() {
+    let (net, node) = home(&[80]).await;
+    serve_with_threads(&net, 80, 1, &Finished::default());
+    let frontend = frontend(&node, ThriftConfig::default());
+    let run = async |mut client: Client| {
+        for _ in 0..500 {
+            assert_eq!(timeout(1_000 * MILLISECOND, client.invoke("echo", TEA)).await, Ok(Ok(())));
+        }
+    };
+    join_all((0..4).map(|_| run(Client::connect(&frontend, Transport::Framed)))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_first_call_closes_no_other_connection() {
+    let (net, node) = home(&[80]).await;
+    serve_with_threads(&net, 80, 2, &Finished::default());
+    let frontend = frontend(&node, ThriftConfig::default());
+    let [mut slow, mut quick] = [(); 2].map(|()| Client::connect(&frontend, Transport::Framed));
+    let quick_calls = async {
+        for _ in 0..80 {
+            assert_eq!(quick.invoke("echo", TEA).await, Ok(()));
+        }
+    };
+    assert_eq!(tokio::join!(slow.invoke("report", TEA), quick_calls).0, Ok(()));
+    assert_eq!(node.calls.metrics().connects.get(), 2);
 }
 
 #[tokio::test(start_paused = true)]

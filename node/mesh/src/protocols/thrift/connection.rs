@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
-use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use weft_host::Io;
@@ -13,7 +12,6 @@ use weft_proto::v1::{ErrorCode, ThriftInstance};
 use weft_telemetry::GaugeGuard;
 use weft_thrift_wire::{Error, Message, MessageDecoder};
 
-use super::close_budget::CloseBudget;
 use crate::call::failure::CallError;
 use crate::pool::idle::ConnectionAge;
 
@@ -44,23 +42,22 @@ pub(super) struct Connection {
     pub(super) user: ConnectionUser,
     /// Whether the server has responded to everything that was sent.
     is_answered: bool,
-    closes: Arc<CloseBudget>,
     pub(super) format: Arc<ThriftInstance>,
     pub(super) age: ConnectionAge,
     pub(super) opened: Instant,
     pub(super) idle_since: Instant,
-    _open: GaugeGuard,
+    /// Counts the connection in its pool, and in the node's metric.
+    _counted: [GaugeGuard; 2],
 }
 
 impl Connection {
     pub(super) fn new(
         io: Box<dyn Io>,
         user: ConnectionUser,
-        closes: Arc<CloseBudget>,
         format: Arc<ThriftInstance>,
         messages: MessageDecoder,
         age: ConnectionAge,
-        open: Gauge,
+        counted: [GaugeGuard; 2],
     ) -> Connection {
         let opened = Instant::now();
         Connection {
@@ -70,12 +67,11 @@ impl Connection {
             seqid: 0,
             user,
             is_answered: false,
-            closes,
             format,
             age,
             opened,
             idle_since: opened,
-            _open: GaugeGuard::new(open),
+            _counted: counted,
         }
     }
 
@@ -168,7 +164,7 @@ impl Connection {
 impl Drop for Connection {
     /// With many clients, connections are replaced so often that sockets in TIME_WAIT would exhaust the ports.
     fn drop(&mut self) {
-        if self.is_answered && !self.closes.try_spend() {
+        if self.is_answered {
             weft_net::endpoint::skip_time_wait(&mut self.io);
         }
     }

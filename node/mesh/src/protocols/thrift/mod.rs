@@ -3,7 +3,6 @@
 //! A pooled connection carries one call at a time, because a failure would leave the outcomes of all its calls unknown. A session is one
 //! client's own connection, which carries whatever that client sends.
 
-mod close_budget;
 mod connection;
 mod exchange;
 mod format;

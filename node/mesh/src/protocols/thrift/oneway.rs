@@ -16,7 +16,6 @@ use tokio::time::{Instant, timeout};
 use weft_net::endpoint::thrift;
 use weft_thrift_wire::Transport;
 
-use super::close_budget::CloseBudget;
 use super::connection::ConnectionUser;
 use super::pool::{Lease, ThriftPool};
 use crate::call::failure::CallError;
@@ -28,6 +27,11 @@ const HTTP_WAIT: Duration = Duration::from_secs(1);
 /// How long the connection stays open for that response.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A drained connection holds its port in TIME_WAIT for a minute. 100 per second stay well below the ephemeral port range.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
+/// Allows bursts of 1,000 drains.
+const DRAIN_BURST: Duration = Duration::from_secs(10);
+
 /// Requests a reserved connection. The receiver drops the request if it drains the connection instead.
 type Claim = oneshot::Sender<Lease>;
 
@@ -35,14 +39,30 @@ type Claim = oneshot::Sender<Lease>;
 pub(super) struct OnewayCalls {
     /// The reserved connections, by client connection. Each holds a slot of `calls.thrift_connections_max`.
     reserved: Mutex<BTreeMap<ConnectionUser, oneshot::Sender<Claim>>>,
-    drains: CloseBudget,
+    /// The virtual time of the rate limit: each drain advances it by `DRAIN_INTERVAL`.
+    drained_until: Mutex<Instant>,
     /// Whether the HTTP server failed to respond to the last oneway call.
     is_silent: AtomicBool,
 }
 
 impl OnewayCalls {
     pub(super) fn new() -> OnewayCalls {
-        OnewayCalls { reserved: Mutex::default(), drains: CloseBudget::new(), is_silent: AtomicBool::new(false) }
+        OnewayCalls {
+            reserved: Mutex::default(),
+            drained_until: Mutex::new(Instant::now()),
+            is_silent: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns whether another drain is within the rate limit, and counts it if so.
+    fn try_drain(&self) -> bool {
+        let now = Instant::now();
+        let mut drained_until = self.drained_until.lock();
+        let is_allowed = *drained_until < now + DRAIN_BURST;
+        if is_allowed {
+            *drained_until = now.max(*drained_until) + DRAIN_INTERVAL;
+        }
+        is_allowed
     }
 
     /// Takes the connection on which this client's oneway calls may still be running, or waits until it is drained.
@@ -66,7 +86,7 @@ pub(super) async fn finish(
         deadline.map_or(DRAIN_TIMEOUT, |deadline| deadline.saturating_duration_since(Instant::now()) * 9 / 10);
     if thrift::transport(&lease.connection.format) == Transport::Http {
         await_http_response(pool, lease, wait_max).await;
-    } else if pool.oneway.drains.try_spend() || pool.idle.must_yield(&lease.connection) {
+    } else if pool.oneway.try_drain() {
         let _ = timeout(wait_max, lease.connection.drain()).await;
     } else {
         reserve(pool, lease, client);

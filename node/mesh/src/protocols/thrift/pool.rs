@@ -5,20 +5,20 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::{ThriftConnections, names};
+use weft_cluster_registry::registry::{ThriftConnections, names, thrift_threads};
 use weft_host::Io;
 use weft_net::budget::MemoryBudget;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, thrift};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{ErrorCode, ThriftInstance};
+use weft_telemetry::GaugeGuard;
 use weft_thrift_wire::{Envelope, Limits, MessageDecoder};
 
-use super::close_budget::CloseBudget;
 use super::connection::{Connection, ConnectionUser};
 use super::exchange;
 use super::format::InstanceFormat;
 use super::head::{NoTrailers, ThriftRequest, ThriftResponse};
-use super::idle::{IdleConnections, Unserved};
+use super::idle::IdleConnections;
 use super::oneway::OnewayCalls;
 use super::session_setup::can_carry_session;
 use crate::PoolContext;
@@ -35,7 +35,7 @@ pub struct ThriftPool {
     pub(super) endpoint: InstanceEndpoint,
     format: Arc<InstanceFormat>,
     mode: ThriftConnections,
-    pub(super) closes: Arc<CloseBudget>,
+    threads: Option<usize>,
     pub(super) shared: Arc<PoolContext>,
     pub(super) idle: Arc<IdleConnections>,
     pub(super) oneway: OnewayCalls,
@@ -46,7 +46,6 @@ pub struct ThriftPool {
 pub(super) struct Lease {
     pub(super) connection: Connection,
     idle: Arc<IdleConnections>,
-    unserved: Option<Unserved>,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -57,13 +56,15 @@ impl Protocol for ThriftPool {
 
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<ThriftPool> {
         let config = &shared.config;
+        let threads = threads_of(instance);
+        let size = threads.unwrap_or(usize::MAX).min(config.thrift_connections_max);
         Arc::new(ThriftPool {
             id: InstanceId(instance.id),
             endpoint: InstanceEndpoint::of(instance),
             format: InstanceFormat::new(instance, shared.clone()),
-            idle: IdleConnections::new(config.thrift_idle_timeout.min(config.idle_timeout), shared.tasks.clone()),
+            idle: IdleConnections::new(config.thrift_idle_timeout.min(config.idle_timeout), size, shared.tasks.clone()),
             mode: mode_of(instance),
-            closes: Arc::new(CloseBudget::new()),
+            threads,
             oneway: OnewayCalls::new(),
             concurrency: ConcurrencyLimit::new("calls.thrift_connections_max", config.thrift_connections_max),
             shared,
@@ -71,7 +72,10 @@ impl Protocol for ThriftPool {
     }
 
     fn matches_record(&self, instance: &InstanceRecord) -> bool {
-        self.endpoint.matches(instance) && self.format.is_of(instance) && self.mode == mode_of(instance)
+        self.endpoint.matches(instance)
+            && self.format.is_of(instance)
+            && self.mode == mode_of(instance)
+            && self.threads == threads_of(instance)
     }
 
     fn send(
@@ -98,6 +102,11 @@ fn mode_of(instance: &InstanceRecord) -> ThriftConnections {
     ThriftConnections::of(names::THRIFT, instance).unwrap_or(ThriftConnections::Pooled)
 }
 
+/// A registration with an invalid number is rejected, but earlier releases have stored any metadata.
+fn threads_of(instance: &InstanceRecord) -> Option<usize> {
+    thrift_threads(instance).unwrap_or_default()
+}
+
 impl Drop for ThriftPool {
     fn drop(&mut self) {
         self.idle.sweep(false);
@@ -122,14 +131,11 @@ impl ThriftPool {
         }
         let slot = self.concurrency.acquire(&self.shared, &self.endpoint).await?;
         let user = if self.mode == ThriftConnections::Shared { &ConnectionUser::Anyone } else { client };
-        let (connection, unserved) = match self.idle.take(user, &format) {
-            Some(connection) => (connection, None),
-            None => {
-                let unserved = self.idle.opened(self.concurrency.available());
-                (self.open(user.clone(), format).await?, Some(unserved))
-            }
+        let connection = match self.idle.take(user, &format) {
+            Some(connection) => connection,
+            None => self.open(user.clone(), format).await?,
         };
-        Ok(Lease { connection, idle: self.idle.clone(), unserved, _slot: slot })
+        Ok(Lease { connection, idle: self.idle.clone(), _slot: slot })
     }
 
     /// Returns the format in which to send `request`, after detecting it if necessary.
@@ -151,18 +157,13 @@ impl ThriftPool {
 
     async fn open(&self, user: ConnectionUser, format: Arc<ThriftInstance>) -> Result<Connection, CallError> {
         let shared = &self.shared;
+        // A TLS handshake already needs a thread of the server.
+        let in_pool = self.idle.count_new();
         let io = self.dial(&format).await?;
         let messages = MessageDecoder::new(thrift::transport(&format), self.limits());
         let age = ConnectionAge::new(&self.endpoint, &shared.config);
-        Ok(Connection::new(
-            io,
-            user,
-            self.closes.clone(),
-            format,
-            messages,
-            age,
-            shared.metrics.connections_open.clone(),
-        ))
+        let counted = [in_pool, GaugeGuard::new(shared.metrics.connections_open.clone())];
+        Ok(Connection::new(io, user, format, messages, age, counted))
     }
 
     fn unreachable(&self, reason: &str) -> CallError {
@@ -193,7 +194,6 @@ impl ThriftPool {
 impl Lease {
     /// Returns the connection to the pool after a complete response, unless the response closes it.
     pub(super) fn release(self, response: &Envelope) {
-        drop(self.unserved);
         if !matches!(response, Envelope::Http(http) if !http.keep_alive) {
             self.idle.release(self.connection);
         }

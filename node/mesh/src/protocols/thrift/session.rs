@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use weft_cluster_base::caller::Caller;
@@ -203,11 +205,11 @@ impl ThriftSession {
     }
 
     /// Closes the session's connection to the instance. Many short sessions do not exhaust the ports.
-    pub async fn close(&self, mut server: Box<dyn Io>) {
-        if self.pool.closes.try_spend() {
-            weft_host::hang_up(&mut server).await;
-        } else {
-            weft_net::endpoint::skip_time_wait(&mut server);
+    pub fn close(&self, mut server: Box<dyn Io>) {
+        weft_net::endpoint::skip_time_wait(&mut server);
+        if self.pool.endpoint.tls {
+            // Sends TLS's closing alert, unless the server has stopped reading.
+            let _ = server.shutdown().now_or_never();
         }
     }
 

@@ -3,7 +3,7 @@
 use weft_proto::v1::{DurableCalls, Policy, RateLimit, RetryPolicy, ThriftTransport};
 
 use super::*;
-use crate::registry::command;
+use crate::registry::{command, thrift_threads};
 
 const STORE: &str = "thrift:Store";
 
@@ -70,6 +70,41 @@ fn a_stored_service_keeps_its_mode_and_sessions_outlast_the_instance_that_declar
     let declaring = log.ids(STORE)[0];
     log.ok(remove(declaring, 0));
     assert!(has_sessions(&log));
+}
+
+#[test]
+fn balancing_per_call_outlasts_the_last_instance_until_the_service_is_reset() {
+    let mut log = Log::bootstrapped_at(6);
+    let remove_last = |log: &mut Log| {
+        let last = log.ids(STORE)[0];
+        log.ok(remove(last, 0));
+    };
+    log.put(STORE, &[], "h:1");
+    remove_last(&mut log);
+    assert!(log.0.service("", STORE).is_none(), "nodes of level 6 remove it");
+
+    log.put(STORE, &[], "h:1");
+    log.0.level = 7;
+    remove_last(&mut log);
+    log.put(STORE, &[], "h:2");
+    assert!(!has_sessions(&log));
+
+    remove_last(&mut log);
+    log.ok(Command::ConfigureService(ConfigureService { service: STORE.into(), ..ConfigureService::default() }));
+    log.put(STORE, &[], "h:3");
+    assert!(has_sessions(&log));
+    remove_last(&mut log);
+    assert!(log.0.service("", STORE).is_none(), "the default mode keeps no service");
+}
+
+#[test]
+fn the_number_of_threads_is_positive() {
+    for (text, expected) in [("1", Some(1)), ("64", Some(64)), ("0", None), ("-1", None), ("many", None), ("", None)] {
+        let instance =
+            InstanceRecord { metadata: [("thrift-threads".into(), text.into())].into(), ..Default::default() };
+        assert_eq!(thrift_threads(&instance).ok(), expected.map(Some), "{text}");
+    }
+    assert_eq!(thrift_threads(&InstanceRecord::default()), Ok(None));
 }
 
 #[test]
