@@ -185,7 +185,7 @@ impl WebhookClient {
         // A body that is too long or times out is dropped. The status alone still decides the outcome.
         let body = timeout_at(deadline, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
         let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
-        response::read(address, &head, body, retry_after)
+        response::read(address, &handler.service, &head, body, retry_after)
     }
 
     async fn exchange(

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, LOCATION, RETRY_AFTER};
 use http::response::Parts;
-use http::{Response, StatusCode};
+use http::{Response, StatusCode, Uri};
 use weft_cluster_registry::registry::limits::BACKOFF_MS_MAX;
 use weft_cluster_registry::registry::names::shown;
-use weft_common::address::redact_url;
+use weft_common::address::{LEFT_OUT, redact_url};
 use weft_formats::cloudevents::{self, outputs};
 use weft_proto::v1::{Event, HandleResponse, Verdict};
 
@@ -25,12 +25,13 @@ pub(super) fn allows_origin<B>(response: &Response<B>, origin: &str) -> bool {
     response.status().is_success() && allowed.any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(origin))
 }
 
-/// Converts the response of the webhook at `address` into a handler response.
+/// Converts the response of the webhook at `address` into a handler response. `url` is the binding's.
 ///
 /// # Errors
 /// The status is neither a success nor a 503 with `Retry-After`. The event is retried, and a failure is counted.
 pub(super) fn read(
     address: &str,
+    url: &str,
     head: &Parts,
     body: Bytes,
     retry_after: Option<Duration>,
@@ -55,7 +56,7 @@ pub(super) fn read(
         let result = result(&head.headers, body);
         return Ok(HandleResponse { verdict: Verdict::Handled.into(), result, ..HandleResponse::default() });
     }
-    let reason = reason(address, head, &body);
+    let reason = reason(address, url, head, &body);
     match retry_after.filter(|_| head.status == StatusCode::SERVICE_UNAVAILABLE) {
         Some(delay) => {
             let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
@@ -77,18 +78,32 @@ fn result(headers: &HeaderMap, body: Bytes) -> Option<Event> {
     }
 }
 
-fn reason(address: &str, head: &Parts, body: &[u8]) -> String {
+fn reason(address: &str, url: &str, head: &Parts, body: &[u8]) -> String {
     let status = head.status;
     if status.is_redirection() {
-        let to = shown(&redact_url(text(&head.headers, LOCATION)));
+        let to = shown(&redact_url(&without_secrets(text(&head.headers, LOCATION), url)));
         return format!(
             "{address} returned {status} to {to}, but redirects are not followed: bind the group to the final URL"
         );
     }
     match body.is_empty() {
         true => format!("{address} returned {status}"),
-        false => format!("{address} returned {status}: {}", shown(&String::from_utf8_lossy(body))),
+        false => {
+            format!("{address} returned {status}: {}", shown(&without_secrets(&String::from_utf8_lossy(body), url)))
+        }
     }
+}
+
+/// Hides the path and the query of `url`, which redirects and error pages repeat. Every role of the namespace can read a reason.
+fn without_secrets(text: &str, url: &str) -> String {
+    let Ok(url) = url.parse::<Uri>() else { return text.to_owned() };
+    let mut text = text.to_owned();
+    for (mark, secret) in [('?', url.query().unwrap_or_default()), ('/', url.path().trim_matches('/'))] {
+        if !secret.is_empty() {
+            text = text.replace(&format!("{mark}{secret}"), &format!("{mark}{LEFT_OUT}"));
+        }
+    }
+    text
 }
 
 /// Returns the delay in `Retry-After`, at most a day.
@@ -113,10 +128,12 @@ mod tests {
         }
         let (head, ()) = answer.body(()).expect("an answer").into_parts();
         let now = httpdate::parse_http_date("Sun, 20 Dec 2026 06:00:30 GMT").expect("a date");
-        read("h:1", &head, body.into(), retry_after(&head.headers, now)).map_err(|error| {
-            assert!(error.sent, "it counts as a failure");
-            error.reason
-        })
+        read("h:1", "http://h:1/hooks/5ec2e7?key=7e2ce5", &head, body.into(), retry_after(&head.headers, now)).map_err(
+            |error| {
+                assert!(error.sent, "it counts as a failure");
+                error.reason
+            },
+        )
     }
 
     #[test]
@@ -164,6 +181,18 @@ mod tests {
         ] {
             let found = interpret(status, &headers, "no").expect_err(reason);
             assert!(found.contains(reason), "{found}");
+        }
+    }
+
+    #[test]
+    fn a_reason_omits_the_path_and_the_query_that_a_response_repeats() {
+        for (status, location, body, expected) in [
+            (301, "https://h/hooks/5ec2e7?key=7e2ce5", "", "https://h/(left out)?(left out)"),
+            (308, "/hooks/5ec2e7/?key=7e2ce5", "", "/(left out)/?(left out)"),
+            (404, "", "Cannot POST /hooks/5ec2e7", "Cannot POST /(left out)"),
+        ] {
+            let reason = interpret(status, &[("location", location)], body).expect_err("a failure");
+            assert!(reason.contains(expected), "{reason}");
         }
     }
 
