@@ -70,12 +70,13 @@ pub(super) fn scan(
     }
     let header = match parser.get_ref().has_unclosed_quote() {
         true => Err(unclosed()),
+        false if options.skip_lines.is_none() && row.get(0).is_some_and(is_numeric) => Err(Failure::invalid(
+            "it starts with a number, so it may be data, which would not be published; add a header row, or name this one \
+             with --skip-lines, which can be 0",
+        )),
         false => Header::new(&row, options, dialect.separator.delimiter),
     };
     let header = header.map_err(|failure| InputError { row: None, failure: failure.context("the header") })?;
-    if row.get(0).is_some_and(is_numeric) {
-        warn("the first row starts with a number, but is used as the header and not published");
-    }
 
     let properties = options.schema.as_ref().and_then(|schema| schema["properties"].as_object());
     for property in properties.into_iter().flat_map(serde_json::Map::keys) {

@@ -107,6 +107,7 @@ fn csv_errors_name_their_cause_before_any_row() {
         (b"Orders\nid;total\n1;12\n", "--skip-lines 1"),
         (b"Order,,Money,\nid,name,total,tax\n1,a,2,3\n", "its column has no name"),
         (b"id;total, net\n1;4,5\n", "--delimiter"),
+        (b"17,tea\n18,milk\n", "add a header row"),
         (b"a,b,a\n1,2,3\n", "two columns are named `a`"),
         (b"a,b\n1,2\n3,\"4\n5,6\n", "row 2 (line 3): a quote is not closed"),
         (late_error.as_bytes(), "row 1001 (line 1002): 1 field, but the header has 2"),
@@ -125,6 +126,8 @@ fn csv_options_override_detection() {
     let with = |options: CsvOptions| Format::Csv(options);
     let semicolons = CsvOptions { delimiter: Some(b';'), ..CsvOptions::default() };
     assert_eq!(data_of("a;b,c\n1;4,5\n", with(semicolons)), [r#"{"a":"1","b,c":"4,5"}"#]);
+    let years = CsvOptions { skip_lines: Some(0), ..CsvOptions::default() };
+    assert_eq!(data_of("2025,2026\n1,2\n", with(years)), [r#"{"2025":"1","2026":"2"}"#]);
     let titled = CsvOptions { skip_lines: Some(2), ..CsvOptions::default() };
     assert_eq!(data_of("Orders, March\n\nid;total\n1;12\n", with(titled)), [ORDER]);
     let schema = json!({"properties": {"id": {"type": "string"}, "total": {"type": "number"}}});
