@@ -33,8 +33,9 @@ pub(crate) fn record(binary: &Path, source: &Path, release: Release) -> Result<(
     let manifest: toml::Table = fs::read_to_string(source.join("cli/Cargo.toml"))?.parse()?;
     let version = manifest["package"]["version"].as_str().context("cli/Cargo.toml has no version")?;
     fs::write(path(VERSION), format!("{version}\n"))?;
-    fs::copy(source.join("deploy/weft.toml"), path(CONFIGURATION))?;
-    facts::write(&listing("cli"), &flags::list(&Sandbox::empty(binary)?)?)?;
+    let sandbox = Sandbox::empty(binary)?;
+    fs::write(path(CONFIGURATION), sandbox.run(sandbox.command().args(["config", "show"]))?)?;
+    facts::write(&listing("cli"), &flags::list(&sandbox)?)?;
     facts::write(&listing("rust"), &rust_api::list(source)?)?;
 
     let mut cluster = Cluster::bootstrap(binary, 1)?;

@@ -10,9 +10,9 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/confi
 const MARKER_END: &str = "config:: -->\n";
 const TABLE_HEAD: &str = "\n| Key | Default | Description |\n|---|---|---|\n";
 
-/// The section headers and keys of the template, each with the comment above it. Includes the list entries, which are
-/// commented out with a `#` and no space.
-fn documented_lines() -> Vec<(&'static str, String)> {
+/// The section headers and keys of the template, each with the comment above it. Keys and list entries are commented out
+/// with a `#` and no space.
+pub(super) fn documented_lines() -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     let mut comment = Vec::new();
     for line in TEMPLATE.lines() {

@@ -184,9 +184,15 @@ fn reports_all_errors_at_once() {
 }
 
 #[test]
-fn deploy_file_documents_every_key_with_its_default() {
+fn deploy_file_documents_every_key_with_its_default_and_sets_none() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/weft.toml");
-    let text = std::fs::read_to_string(path).unwrap();
+    let shipped = std::fs::read_to_string(path).unwrap();
+    let set = shipped.lines().find(|line| !line.starts_with('#') && line.contains('='));
+    assert_eq!(set, None, "a key that the file sets would keep its value when a release changes the default");
+    load(&file(&shipped)).unwrap();
+
+    let lines = super::reference::documented_lines().into_iter().map(|(line, _)| line);
+    let text = lines.take_while(|line| !line.starts_with("[[")).collect::<Vec<_>>().join("\n");
     let leaves = |value: &toml::Value| {
         let mut keys = BTreeMap::new();
         check::collect("", value, &mut keys);
@@ -197,9 +203,4 @@ fn deploy_file_documents_every_key_with_its_default() {
     assert_eq!(read, leaves(&toml::Value::try_from(Config::default()).unwrap()), "values are the defaults");
     let written: Vec<String> = leaves(&text.parse::<toml::Table>().unwrap().into()).into_keys().collect();
     assert_eq!(written, check::keys(), "every key is in the file");
-    let lines: Vec<&str> = text.lines().collect();
-    for (number, line) in lines.iter().enumerate().filter(|(_, line)| line.contains(" = ")) {
-        let above = number.checked_sub(1).map_or("", |above| lines[above]);
-        assert!(line.starts_with('#') || above.starts_with("# "), "a sentence above: {line}");
-    }
 }

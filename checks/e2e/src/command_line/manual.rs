@@ -71,7 +71,7 @@ const S3: &str = "needs an S3 store; covered by `e2e backup`";
 const INSTALLED: &str = r#"mkdir etc
 weft ca ensure n1 --dir ca --out certificates
 cp certificates/ca.pem etc; cp certificates/n1.pem etc/node.pem; cp certificates/n1.key etc/node.key
-sed "s,/etc/weft,$HOME/etc,; s,/var/lib/weft,$HOME/data," "$REPOSITORY/deploy/weft.toml" > etc/weft.toml
+sed -E "s,^#(\w+ = .)/etc/weft,\1$HOME/etc,; s,^#(dir = .)/var/lib/weft,\1$HOME/data," "$REPOSITORY/deploy/weft.toml" > etc/weft.toml
 export WEFT_NODE__NAME=n1 WEFT_NODE__SEEDS='[127.0.0.1:7401]' WEFT_RAFT__BOOTSTRAP_EXPECT=1 WEFT_API__INSECURE=true"#;
 
 /// Shell functions for all pages. `$NODE` and `$ADMIN` are the node's client and admin addresses; `$SERVER` is an HTTP server.
