@@ -199,7 +199,9 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Service(command) => service::run(command, &target, &mut output).await?,
         Command::Call(call) => call::run(call, &target, &mut output).await?,
         Command::Thrift(command) => thrift::run(command, &target, &mut output).await?,
-        Command::Cluster(command) => cluster::run(command, &target, &mut output).await?,
+        Command::Cluster(command) => {
+            cluster::run(command, weft_cli_node::upgrade_config::load, &target, &mut output).await?
+        }
         Command::Agent(args) => agent::run(*args, &target, &mut output).await?,
         Command::Inject(args) => inject::run(args, &target, &mut output)?,
         Command::Tap(tap) => tap::run(tap, &target, &mut output).await?,

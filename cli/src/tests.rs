@@ -172,6 +172,7 @@ fn commands_that_scripts_rely_on_parse() {
         "weft service describe shop.Cart --json",
         "weft service configure shop.Cart --balance weighted --idempotent shop.Cart/*",
         "weft service configure shop.Cart --timeout 0s",
+        "weft cluster upgrade check --config weft.toml",
         "weft service configure shop.Cart --timeout 49d",
         "weft call shop.Cart",
         "weft call shop.Cart/Get --json {\"id\":1} --header a=b --timeout 2s",

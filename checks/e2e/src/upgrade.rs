@@ -1,6 +1,8 @@
-//! A rolling upgrade, a rollback and finalization. Three nodes of the last release are upgraded, rolled back and upgraded again,
+//! The report before an upgrade, a rolling upgrade, a rollback and finalization. Three nodes of the last release are upgraded, rolled back and upgraded again,
 //! each keeping its data directory, under load. The feature level rises only when the upgrade is finalized, and the last release is
 //! rejected afterwards.
+
+mod readiness;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -55,6 +57,9 @@ async fn check(
     let nodes = cluster.addresses();
     let client = Client::connect(nodes.clone()).await.context("connect")?;
     let level = client.cluster().status().await?.feature_level;
+    if level < FEATURE_LEVEL {
+        readiness::check(&client, &nodes[0], directory).await.context("the report before the upgrade")?;
+    }
     let load = Load::start(&nodes).await?;
     load.wait_for_progress().await?;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use weft_cli_base::args::Cluster as Command;
+use weft_cli_base::args::{Cluster as Command, ConfigSource, Upgrade};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
 use weft_cli_base::server::Target;
@@ -14,12 +14,21 @@ use weft_cluster_registry::operate::{absence, describe_moves};
 use weft_proto::v1::ReachedLimit;
 use weft_sdk::{Cluster, ClusterStatus, Member, PlacementSettings, Shard};
 
+use super::upgrade_check::{self, NodeConfig};
 use super::{safe_to_stop, scaling, scrub};
 
 /// Polling interval while the command waits for the cluster to become healthy.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
+/// Loads the configuration that the flags name, if any.
+type LoadConfig = fn(&ConfigSource) -> Result<Option<NodeConfig>, Failure>;
+
+pub async fn run(
+    command: Command,
+    load_config: LoadConfig,
+    target: &Target,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let client = match &command {
         Command::Status { wait: Some(wait), .. } => target.lazy_client_of_any_release(*wait)?,
         Command::SafeToStop { wait: Some(wait), .. } => target.lazy_client(*wait)?,
@@ -67,6 +76,9 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             scaling::configure(&cluster, change, output).await
         }
         Command::Rebalance { watch } => scaling::rebalance(&cluster, watch, output).await,
+        Command::Upgrade(Upgrade::Check(source)) => {
+            upgrade_check::run(&client, load_config(&source)?, target, output).await
+        }
         Command::Upgrade(command) => scaling::upgrade(command, &cluster, output).await,
         Command::Shards => shards(&cluster.shards().await?, output),
         Command::Transfer { shard, node } => {

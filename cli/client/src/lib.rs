@@ -55,5 +55,6 @@ pub mod top;
 pub mod topic;
 pub mod transaction;
 mod trial_roles;
+pub mod upgrade_check;
 pub mod user;
 pub mod why;

@@ -192,7 +192,7 @@ fn print_shard_changes(before: &Shard, now: &Shard, output: &mut Output) -> Resu
     Ok(())
 }
 
-/// `weft cluster upgrade`.
+/// `weft cluster upgrade status` and `finalize`.
 pub(super) async fn upgrade(command: Upgrade, cluster: &Cluster, output: &mut Output) -> Result<(), Failure> {
     let mut members = cluster.members().await?;
     members.sort_by(|one, other| one.name.cmp(&other.name));

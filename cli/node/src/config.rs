@@ -133,7 +133,7 @@ pub(super) fn load(source: &ConfigSource, flags: Vec<(String, String, String)>) 
     weft_node::config::load(&sources(source, flags)?).map_err(|error| Failure::invalid(error.to_string()))
 }
 
-fn sources(source: &ConfigSource, mut flags: Vec<(String, String, String)>) -> Result<Sources, Failure> {
+pub(super) fn sources(source: &ConfigSource, mut flags: Vec<(String, String, String)>) -> Result<Sources, Failure> {
     for pair in &source.set {
         let (key, text) = pair
             .split_once('=')

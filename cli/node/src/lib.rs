@@ -1,7 +1,8 @@
 //! The commands of `weft` that run a node, or that work on its configuration, certificates or data directory.
 //!
 //! - [`start`] runs one node and [`dev`] a local cluster. Both call `weft_node::run`, which starts the node's threads.
-//! - [`config`] checks and prints the configuration, and [`ca`] issues certificates.
+//! - [`config`] checks and prints the configuration, and [`ca`] issues certificates. [`upgrade_config`] loads it for the
+//!   report before an upgrade.
 //! - [`shard`] and [`recover`] read or change the data directory of a stopped node.
 //! - [`agent`] runs an agent, and [`bundle`] collects diagnostics.
 
@@ -19,3 +20,4 @@ mod reload;
 pub mod shard;
 pub mod start;
 mod supervisor;
+pub mod upgrade_config;

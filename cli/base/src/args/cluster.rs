@@ -132,7 +132,7 @@ pub enum Cluster {
         #[arg(long)]
         watch: bool,
     },
-    /// Show or finalize a rolling upgrade.
+    /// Check, show or finalize a rolling upgrade.
     #[command(subcommand)]
     Upgrade(Upgrade),
     /// List shards with their owners (leaders) and replicas.
@@ -186,6 +186,11 @@ pub enum Scrub {
 
 #[derive(Debug, Subcommand)]
 pub enum Upgrade {
+    /// Report what an upgrade to this release would cut off or expose, with the remedies. Changes nothing.
+    ///
+    /// Run it as a cluster administrator, with a node's configuration. Exits with 1 if it finds something, and otherwise with 3
+    /// if it cannot read something.
+    Check(super::ConfigSource),
     /// Show each node's version and the cluster's feature level.
     Status,
     /// Raise the feature level after all nodes are upgraded (irreversible).

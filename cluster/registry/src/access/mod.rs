@@ -219,7 +219,8 @@ fn own_roles<'a>(registry: &'a State, principal: &'a str, groups: &'a [String]) 
     of_principal.into_iter().flatten().chain(of_groups)
 }
 
-fn allows(role: &Role, wants: Permission, on: Resource<'_>) -> bool {
+/// Returns whether a role has a permission on a resource.
+pub fn allows(role: &Role, wants: Permission, on: Resource<'_>) -> bool {
     let in_namespace = |namespace: &str| covers_namespace(role, namespace);
     let is_for_all = role.topics.is_empty() && role.services.is_empty();
     role.allows().any(|held| includes(held, wants))

@@ -165,6 +165,8 @@ token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token
     Page { name: "clients/migrate-envoy-linkerd", placeholders: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
     Page {
         name: "operations/upgrades",
+        before: INSTALLED,
+        placeholders: &[("/etc/weft", "etc")],
         // A single node is never safe to stop.
         refused: &["safe-to-stop"],
         skipped: &[("apt install", ROOT), ("systemctl", ROOT)],
