@@ -80,8 +80,14 @@ fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
         cli.target.token.prefer_file();
     }
     // The variables describe another cluster than the context: neither the command nor their credentials may reach the wrong one.
-    if is_typed("context") && matches.value_source("server") == Some(ValueSource::EnvVariable) {
+    let is_exported = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
+    if is_typed("context") && is_exported("server") {
         cli.target.retain(is_typed);
+    }
+    if is_exported("context") && is_exported("server") && cli.command.takes_context() {
+        let message =
+            "WEFT_CONTEXT and WEFT_SERVER are both set, and can name different clusters; unset one, or pass --context";
+        return Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message));
     }
     // `weft health` would ignore these flags, and report on a different node than the one they name.
     if matches!(cli.command, Command::Health(_)) && (is_typed("server") || is_typed("context")) {

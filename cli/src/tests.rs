@@ -63,6 +63,21 @@ fn context_flag_disables_the_variables_of_another_cluster() {
 }
 
 #[test]
+fn variables_for_both_a_context_and_servers_are_rejected() {
+    let is_accepted = |line: &str| {
+        // `PATH` stands in for the variables, because it is always set.
+        let command = Cli::command()
+            .mut_arg("server", |arg| arg.env("PATH").value_parser(clap::value_parser!(String)))
+            .mut_arg("context", |arg| arg.env("PATH"));
+        command.try_get_matches_from(line.split_whitespace()).and_then(|matches| parse_matches(&matches)).is_ok()
+    };
+    assert!(!is_accepted("weft topic delete orders"));
+    assert!(is_accepted("weft topic delete orders --context staging"));
+    assert!(is_accepted("weft topic delete orders --server n1:7400"));
+    assert!(is_accepted("weft context list"));
+}
+
+#[test]
 fn command_options_are_listed_before_global_options() {
     let mut command = Cli::command();
     let seek = command.find_subcommand_mut("group").and_then(|group| group.find_subcommand_mut("seek"));
@@ -157,6 +172,7 @@ fn commands_that_scripts_rely_on_parse() {
         "weft cluster remove n4",
         "weft cluster replace n2 n5",
         "weft cluster rebalance --watch --json",
+        "weft cluster upgrade check --config weft.toml",
         "weft cluster upgrade status",
         "weft cluster upgrade finalize",
         "weft why orders/3 --since 10m",
@@ -172,7 +188,6 @@ fn commands_that_scripts_rely_on_parse() {
         "weft service describe shop.Cart --json",
         "weft service configure shop.Cart --balance weighted --idempotent shop.Cart/*",
         "weft service configure shop.Cart --timeout 0s",
-        "weft cluster upgrade check --config weft.toml",
         "weft service configure shop.Cart --timeout 49d",
         "weft call shop.Cart",
         "weft call shop.Cart/Get --json {\"id\":1} --header a=b --timeout 2s",
