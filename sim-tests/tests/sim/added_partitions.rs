@@ -174,7 +174,9 @@ fn clients_of_release_3_publish_with_the_original_count_and_resume_all_partition
                 ..PublishOpen::default()
             };
             // With four partitions, most of these keys belong elsewhere.
-            let batches = vec![EventBatch { events: (0..20).map(event).collect(), ..EventBatch::default() }];
+            let first = 20 * u64::from(expected);
+            let batches =
+                vec![EventBatch { events: (first..first + 20).map(event).collect(), ..EventBatch::default() }];
             let frames = [
                 publish_stream_request::Frame::Open(open),
                 publish_stream_request::Frame::Batches(PublishBatches { batches }),
