@@ -29,6 +29,12 @@ pub(super) const RULES: &[Rule] = &[
         find: Some(compacted_topics),
     },
     Rule {
+        about: "event IDs",
+        effect: "a shard that cannot hold all IDs of their windows rejects new ones, instead of evicting old ones",
+        remedy: "shorten the windows of these topics if a shard gets 2,000,000 IDs within them",
+        find: Some(topics_beyond_id_limit),
+    },
+    Rule {
         about: "handler paths",
         effect: "only nodes can call these paths, and those below them",
         remedy: "move direct callers and pages to another path",
@@ -73,6 +79,14 @@ fn misleading_filters(state: &ClusterState) -> Affected {
         }
     }
     Ok(objects)
+}
+
+fn topics_beyond_id_limit(state: &ClusterState) -> Affected {
+    if !state.status.limits_reached.iter().any(|reached| reached.limit == "dedup_ids_max") {
+        return Ok(Vec::new());
+    }
+    let topics = state.topics.as_ref()?.iter().filter(|topic| topic.dedup_window_ms > 0);
+    Ok(topics.map(|topic| format!("topic {}/{}", topic.namespace, topic.name)).collect())
 }
 
 /// Returns the compacted topics of applications.
