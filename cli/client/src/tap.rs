@@ -65,7 +65,7 @@ fn call_line(call: &CallSummary) -> String {
         call.node,
     );
     if call.attempts > 1 {
-        line.push_str(&format!(" ({} attempts)", call.attempts));
+        line.push_str(&format!(" (attempt {})", call.attempts));
     }
     if !call.trace.is_empty() {
         line.push_str(&format!("  trace {}", call.trace));
@@ -103,7 +103,7 @@ mod tests {
         };
         let line = call_line(&call);
         assert!(line.contains("failure      503        1.5 ms  GET /a"), "{line}");
-        assert!(line.ends_with("alice via n1 to 10.0.0.1:80 (2 attempts)"), "{line}");
+        assert!(line.ends_with("alice via n1 to 10.0.0.1:80 (attempt 2)"), "{line}");
         assert!(!line.contains(char::is_control), "{line:?}");
     }
 }

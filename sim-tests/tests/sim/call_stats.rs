@@ -77,7 +77,7 @@ async fn tapped(tap: &mut Tap, count: u64) -> anyhow::Result<Vec<u64>> {
         let batch = timeout(ms(5_000), tap.next_batch()).await??;
         assert_eq!(batch.dropped, 0);
         for call in batch.calls {
-            assert_eq!((call.method.as_str(), call.caller.as_str()), ("sim.Echo/Echo", "anonymous"));
+            assert_eq!((call.method.as_str(), call.caller.as_str()), ("sim.Echo/Echo", "(anonymous)"));
             *by_node.entry(call.node).or_default() += 1;
         }
     }

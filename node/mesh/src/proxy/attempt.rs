@@ -11,6 +11,7 @@ use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::{Outcome, ResponseStatus};
 use weft_cluster_routing::route::{self, RetryPlan};
 
+use super::outcome::{client_result, own_error, result_code};
 use super::response_gate::{HeldResponse, ResponseGate};
 use crate::balance::balancer::{BalancerPool, Member};
 use crate::balance::selection::{Choice, Selection};
@@ -20,6 +21,8 @@ use crate::call::failure::CallError;
 use crate::call::protocol::{Head, Protocol};
 use crate::call::upload::UploadProgress;
 use crate::call::verdict::{ResponseProgress, Verdict, is_at_deadline};
+use crate::checks::authorization::is_reflection;
+use crate::stats::FinishedCall;
 use crate::{CallProxy, CallRouter};
 
 /// Many clients keep their timeout to themselves and just disconnect. A call that is cancelled after this long without a
@@ -60,6 +63,8 @@ pub(crate) struct AttemptStart {
     pub(crate) choice: Option<Choice>,
     /// Whether another attempt may follow, so that an error response must be held.
     pub(crate) may_retry: bool,
+    /// The position among the call's attempts, from 1.
+    pub(crate) number: u32,
     pub(crate) at: Instant,
 }
 
@@ -164,7 +169,7 @@ impl<P: Protocol> Drop for AttemptRecorder<'_, P> {
 impl<P: Protocol> AttemptRecorder<'_, P> {
     fn record(&mut self, result: Option<&Result<(), CallError>>) {
         self.is_recorded = true;
-        let AttemptContext { router, rotation, call, upload, .. } = *self.context;
+        let AttemptContext { router, rotation, call, head, upload, .. } = *self.context;
         let member = match self.start.choice {
             Some(choice) => Some(&rotation.members[choice.index]),
             None => rotation.members.iter().find(|member| Some(member.id()) == self.state.instance),
@@ -175,9 +180,14 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
         let response = &self.state.response;
         let verdict = Verdict::of(result, response, is_at_deadline(upload.began(), call.deadline, now));
         let latency = response.began.unwrap_or(now) - self.start.at;
-        member.stats.meter.record(verdict.call_result(), latency);
-        if response.began.is_some() {
-            router.shared.metrics.head_seconds.observe(latency.as_secs_f64());
+        if !is_reflection(call, head.path()) {
+            member.stats.meter.record(verdict.call_result(), latency);
+            if response.began.is_some() {
+                router.shared.metrics.head_seconds.observe(latency.as_secs_f64());
+            }
+            if rotation.state.meter.is_tapped() {
+                self.tap(result, verdict, latency);
+            }
         }
 
         let now_us = router.micros(now);
@@ -194,6 +204,27 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
             None => Duration::ZERO,
         };
         self.score(member, verdict, latency.min(upload_idle), now_us);
+    }
+
+    #[cold]
+    fn tap(&self, result: Option<&Result<(), CallError>>, verdict: Verdict, latency: Duration) {
+        let AttemptContext { rotation, call, head, .. } = *self.context;
+        let AttemptState { instance, response } = *self.state;
+        rotation.state.meter.tap(&FinishedCall {
+            caller: &call.caller,
+            caller_name: call.client_name(),
+            namespace: call.namespace,
+            service: call.service,
+            method: call.method,
+            path: head.path(),
+            instance,
+            attempts: self.start.number,
+            result: client_result(verdict, result),
+            code: result_code(result, &response, verdict == Verdict::MissedDeadline),
+            status: response.status,
+            error: own_error(result),
+            latency,
+        });
     }
 
     fn score(&self, member: &Member, verdict: Verdict, waited: Duration, now_us: u64) {

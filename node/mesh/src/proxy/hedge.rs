@@ -91,7 +91,7 @@ impl<P: Protocol> CallProxy<P> {
         let choice = selection.choose(self.router.random()).ok()?;
         history.attempts += 1;
         self.router.shared.metrics.hedges.inc();
-        Some(AttemptStart { choice: Some(choice), may_retry: true, at: now })
+        Some(AttemptStart { choice: Some(choice), may_retry: true, number: history.attempts, at: now })
     }
 
     fn racer<'a>(

@@ -19,8 +19,9 @@ use crate::balance::balancer::{BalancerPool, ServiceState};
 use crate::balance::overload::Admission;
 use crate::call::CallSpec;
 use crate::call::failure::CallError;
-use crate::call::verdict::{Verdict, is_at_deadline};
-use crate::stats::FinishedCall;
+use crate::call::verdict::{ResponseProgress, Verdict, is_at_deadline};
+use crate::checks::authorization::is_reflection;
+use crate::stats::{FinishedCall, is_denial};
 
 /// The code of a successful call.
 pub(crate) const OK: &str = "OK";
@@ -128,9 +129,10 @@ impl<'a> CallRecord<'a> {
         }
     }
 
-    /// Counts the call for its service. Returns false if it has been counted already.
+    /// Counts the call for its service. Returns false if it has been counted already, or is a request for descriptors: looking
+    /// at a service must not change its statistics or use up its limits.
     pub(crate) fn count_once(&mut self, rotation: &BalancerPool) -> bool {
-        if self.tally.is_some() {
+        if self.tally.is_some() || is_reflection(self.call, self.path) {
             return false;
         }
         let tally = rotation.state.clone();
@@ -150,13 +152,7 @@ impl<'a> CallRecord<'a> {
         let now = Instant::now();
         let is_late = result.is_none() && self.call.deadline.is_some_and(|deadline| deadline <= now);
         let AttemptState { instance, response } = self.history.last;
-        let code = match result {
-            Some(Ok(())) => response.status.map_or(OK, ResponseStatus::label),
-            None if is_late => reason(ErrorCode::Deadline),
-            None | Some(Err(CallError::Gone)) => CANCELLED,
-            Some(Err(CallError::Reset(_))) => RESET,
-            Some(Err(CallError::Failed(failed))) => reason(failed.error.code()),
-        };
+        let code = result_code(result, &response, is_late);
         let verdict = Verdict::of(result, &response, is_at_deadline(self.began, self.call.deadline, now));
 
         if let Some(admission) = self.admission.take() {
@@ -175,22 +171,23 @@ impl<'a> CallRecord<'a> {
         }
         let finished = FinishedCall {
             caller: &self.call.caller,
+            caller_name: self.call.client_name(),
             namespace: self.call.namespace,
             service: self.call.service,
             method: self.call.method,
             path: self.path,
             instance,
             attempts: self.history.attempts,
-            result: self.call_result(verdict, result),
+            result: if self.is_over_limit { CallResult::Rejected } else { client_result(verdict, result) },
             code,
             status: response.status,
-            error: if let Some(Err(CallError::Failed(failed))) = result { Some(failed.error.code()) } else { None },
+            error: own_error(result),
             latency: response.began.unwrap_or(now) - self.began,
         };
         if let Some((tally, ticket)) = self.tally.take() {
             tally.times.record(code, (now - self.began).as_secs_f64());
             tally.meter.record(ticket, &finished);
-        } else {
+        } else if !is_reflection(self.call, self.path) || finished.error.is_some_and(is_denial) {
             self.router.stats.record_unrouted(&finished);
         }
         if let Some(span) = self.span.as_mut().filter(|_| code != OK) {
@@ -200,21 +197,6 @@ impl<'a> CallRecord<'a> {
             Some(Err(CallError::Failed(failed))) => self.note_failure(&failed.error.message, now),
             _ if is_late => self.note_failure("its deadline passed", now),
             _ => {}
-        }
-    }
-
-    /// For its client, a call has also failed if Weft found no instance for it or aborted it on purpose.
-    fn call_result(&self, verdict: Verdict, result: Option<&Result<(), CallError>>) -> CallResult {
-        use ErrorCode::{Deadline, NoInstance, NoOwner, NotOwner, NotReady, OutcomeUnknown, Unreachable};
-        match result {
-            _ if self.is_over_limit => CallResult::Rejected,
-            Some(Err(CallError::Failed(failed))) => match failed.error.code() {
-                Deadline | NoInstance | NoOwner | NotOwner | NotReady | OutcomeUnknown | Unreachable => {
-                    CallResult::Failure
-                }
-                _ => verdict.call_result(),
-            },
-            _ => verdict.call_result(),
         }
     }
 
@@ -229,5 +211,36 @@ impl Drop for CallRecord<'_> {
         if !self.is_finished {
             self.finish(None);
         }
+    }
+}
+
+/// Returns the metric label of a result, which is `None` if the future was dropped. `is_late` means that the deadline had passed by then.
+pub(super) fn result_code(
+    result: Option<&Result<(), CallError>>,
+    response: &ResponseProgress,
+    is_late: bool,
+) -> &'static str {
+    match result {
+        Some(Ok(())) => response.status.map_or(OK, ResponseStatus::label),
+        None if is_late => reason(ErrorCode::Deadline),
+        None | Some(Err(CallError::Gone)) => CANCELLED,
+        Some(Err(CallError::Reset(_))) => RESET,
+        Some(Err(CallError::Failed(failed))) => reason(failed.error.code()),
+    }
+}
+
+/// Returns the error with which Weft itself ended a call or an attempt.
+pub(super) fn own_error(result: Option<&Result<(), CallError>>) -> Option<ErrorCode> {
+    if let Some(Err(CallError::Failed(failed))) = result { Some(failed.error.code()) } else { None }
+}
+
+/// For its client, a call has also failed if Weft found no instance for it or aborted it on purpose.
+pub(super) fn client_result(verdict: Verdict, result: Option<&Result<(), CallError>>) -> CallResult {
+    use ErrorCode::{Deadline, NoInstance, NoOwner, NotOwner, NotReady, OutcomeUnknown, Unreachable};
+    match own_error(result) {
+        Some(Deadline | NoInstance | NoOwner | NotOwner | NotReady | OutcomeUnknown | Unreachable) => {
+            CallResult::Failure
+        }
+        _ => verdict.call_result(),
     }
 }

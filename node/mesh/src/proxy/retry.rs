@@ -46,7 +46,7 @@ pub(crate) fn start_attempt<P: Protocol>(
     history.attempts += 1;
     let has_other = choice.is_some() && rotation.active() > history.tried.len() + 1;
     let may_retry = plan.idempotent && history.attempts < plan.attempts_max && (has_other || plan.repeats_instances());
-    Ok(AttemptStart { choice, may_retry, at: now })
+    Ok(AttemptStart { choice, may_retry, number: history.attempts, at: now })
 }
 
 /// Returns whether any instance of an owned service can take a call: gRPC reflection and CORS preflights have no key.

@@ -13,7 +13,7 @@ use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::{CallTarget, ResponseStatus};
 use weft_cluster_registry::registry::Service;
 use weft_cluster_routing::call_stats::{
-    CallerTable, CallerTicket, RouteOutcome, RouteTable, Taps, tapped_method, tapped_result,
+    CallerTable, CallerTicket, HostNames, RouteOutcome, RouteTable, Taps, tapped_method, tapped_result,
 };
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{CallResult, CallSummary, ErrorCode};
@@ -26,10 +26,12 @@ use super::metrics::ServiceLabel;
 /// reported.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A finished call, for the statistics and taps of its service.
+/// A finished call or attempt, for the statistics and taps of its service.
 pub struct FinishedCall<'a> {
     /// The caller's identity and trace.
     pub caller: &'a Caller,
+    /// The caller's principal, or the name that it gave itself.
+    pub caller_name: Option<&'a str>,
     /// The service's namespace.
     pub namespace: &'a str,
     /// The service name that the client called.
@@ -40,7 +42,7 @@ pub struct FinishedCall<'a> {
     pub path: &'a str,
     /// The last instance that was tried.
     pub instance: Option<InstanceId>,
-    /// The number of attempts.
+    /// The number of the last attempt, from 1. It is 0 if there was none.
     pub attempts: u32,
     /// How the call ended.
     pub result: CallResult,
@@ -63,6 +65,15 @@ pub(crate) fn is_denial(code: ErrorCode) -> bool {
 pub(super) struct CallBreakdown {
     pub(super) routes: RouteTable,
     pub(super) callers: CallerTable,
+    hosts: Arc<HostNames>,
+}
+
+impl CallBreakdown {
+    /// Replaces the names for anonymous callers.
+    pub(super) fn set_hosts(&mut self, hosts: Arc<HostNames>) {
+        self.callers.set_hosts(hosts.clone());
+        self.hosts = hosts;
+    }
 }
 
 /// Records the calls of this node's clients to one service.
@@ -84,7 +95,7 @@ impl ServiceMeter {
             context,
             name,
             counters: CallCounters::default(),
-            breakdown: Mutex::new(CallBreakdown { routes, callers: CallerTable::default() }),
+            breakdown: Mutex::new(CallBreakdown { routes, callers: CallerTable::default(), hosts: Arc::default() }),
             is_tapped: AtomicBool::new(false),
             taps: Mutex::default(),
             open_circuits: Mutex::default(),
@@ -96,7 +107,7 @@ impl ServiceMeter {
         self.breakdown.lock().callers.begin(caller, name)
     }
 
-    /// Counts a call once, however many attempts it took, and passes it to the taps.
+    /// Counts a call once, however many attempts it took, and passes it to the taps unless they have its attempts.
     pub(crate) fn record(&self, ticket: CallerTicket, finished: &FinishedCall<'_>) {
         if finished.error.is_some_and(is_denial) {
             self.release(ticket);
@@ -123,7 +134,9 @@ impl ServiceMeter {
         breakdown.callers.finish(ticket, result, latency_us);
         drop(breakdown);
 
-        self.tap(finished);
+        if finished.instance.is_none() {
+            self.tap(finished);
+        }
     }
 
     /// Ends what [`ServiceMeter::begin`] began without counting a call, as for a connection that moves to another node.
@@ -138,12 +151,12 @@ impl ServiceMeter {
         self.context.edge_metrics.add_denial(&self.name, name);
     }
 
-    pub(super) fn is_tapped(&self) -> bool {
+    pub(crate) fn is_tapped(&self) -> bool {
         self.is_tapped.load(Ordering::Relaxed)
     }
 
-    /// Passes a finished call to the taps, if there are any.
-    pub(super) fn tap(&self, tapped: &FinishedCall<'_>) {
+    /// Passes an attempt, or a call that ended without one, to the taps.
+    pub(crate) fn tap(&self, tapped: &FinishedCall<'_>) {
         if !self.is_tapped() {
             return;
         }
@@ -151,10 +164,16 @@ impl ServiceMeter {
         let view = context.view();
         let method = tapped_method(tapped.service, tapped.method, tapped.path);
         let result = tapped_result(tapped.result, tapped.code, tapped.error);
+        let hosts = self.breakdown.lock().hosts.clone();
+        // As in the statistics, a denied caller cannot choose its name.
+        let caller = match tapped.caller_name {
+            Some(name) if result != CallResult::Denied => name,
+            _ => hosts.workload(tapped.caller),
+        };
         let summary = || CallSummary {
             at_ms: context.host.wall().0,
             node: view.name_of(view.me),
-            caller: tapped.caller.principal.to_string(),
+            caller: caller.to_owned(),
             method: method.clone(),
             instance: tapped
                 .instance

@@ -70,9 +70,9 @@ impl MeterTable {
         let now_ms = self.elapsed_ms(Instant::now());
         let entry = self.services.entry(name).or_insert_with_key(|name| {
             let mut meter = ServiceMeter::new(self.context.clone(), name.clone());
-            let callers = &mut meter.breakdown.get_mut().callers;
-            callers.set_hosts(self.hosts.clone());
-            callers.drain(&self.clock, now_ms);
+            let breakdown = meter.breakdown.get_mut();
+            breakdown.set_hosts(self.hosts.clone());
+            breakdown.callers.drain(&self.clock, now_ms);
             ServiceEntry { meter: Arc::new(meter), window: CallWindow::default() }
         });
         entry.meter.clone()
@@ -194,7 +194,7 @@ impl MeterTable {
         self.hosts = Arc::new(HostNames::new(&view.registry));
         for (name, entry) in &self.services {
             let mut breakdown = entry.meter.breakdown.lock();
-            breakdown.callers.set_hosts(self.hosts.clone());
+            breakdown.set_hosts(self.hosts.clone());
             if let Some(service) = view.registry.service(&name.namespace, &name.service) {
                 breakdown.routes.configure(service.record());
             }

@@ -86,10 +86,7 @@ impl ReflectionService {
     fn names(&self, caller: &Caller, namespace: &str) -> Vec<ServiceResponse> {
         let view = self.view.borrow();
         let sees_all = access::may_see_namespace(&view, caller, namespace);
-        let is_visible = |service: &&Service| {
-            let on = Resource::Service(namespace, &service.record().name);
-            sees_all || access::permits(&view, caller, Permission::Call, on) || access::needs_no_role(&view, caller, on)
-        };
+        let is_visible = |service: &&Service| sees_all || may_call(&view, caller, service);
         let users = view.registry.services(namespace).filter(is_visible).flat_map(|service| service.grpc_services());
         let names: BTreeSet<&str> = BUILT_IN.services().chain(users.map(String::as_str)).collect();
         names.into_iter().map(|name| ServiceResponse { name: name.to_owned() }).collect()
@@ -113,18 +110,28 @@ impl ReflectionService {
     }
 
     /// Returns candidates that may define `name`: one gRPC service per registered service, longest common package
-    /// prefix first.
-    fn candidates(&self, namespace: &str, name: &str) -> Vec<String> {
+    /// prefix first. Services that the caller may not call are omitted, because each query would be a denial.
+    fn candidates(&self, caller: &Caller, namespace: &str, name: &str) -> Vec<String> {
         let view = self.view.borrow();
         let shared =
             |service: &str| service.split('.').zip(name.split('.')).take_while(|(one, other)| one == other).count();
         let nearest = |service: &Service| {
             service.grpc_services().iter().max_by_key(|name| shared(name)).map(|name| (shared(name), name.clone()))
         };
-        let mut near: Vec<(usize, String)> = view.registry.services(namespace).filter_map(nearest).collect();
+        let mut near: Vec<(usize, String)> = view
+            .registry
+            .services(namespace)
+            .filter(|service| may_call(&view, caller, service))
+            .filter_map(nearest)
+            .collect();
         near.sort_by(|one, other| other.0.cmp(&one.0).then_with(|| one.1.cmp(&other.1)));
         near.into_iter().map(|(_, service)| service).collect()
     }
+}
+
+fn may_call(view: &ClusterView, caller: &Caller, service: &Service) -> bool {
+    let on = Resource::Service(&service.record().namespace, &service.record().name);
+    access::permits(view, caller, Permission::Call, on) || access::needs_no_role(view, caller, on)
 }
 
 /// The state of one client's reflection stream.
@@ -232,7 +239,7 @@ impl ReflectionSession {
         name: &str,
     ) -> Result<MessageResponse, Status> {
         let mut known = BTreeSet::new();
-        let near = self.reflection.candidates(&self.namespace, name);
+        let near = self.reflection.candidates(&self.caller, &self.namespace, name);
         let likely = service.iter().cloned().chain(self.last.clone()).chain(near);
         let mut likely = likely.filter(|other| known.insert(other.clone())).take(SERVICES_QUERIED_MAX);
         let mut first_error = None;

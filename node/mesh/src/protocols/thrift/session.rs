@@ -200,7 +200,7 @@ impl ThriftSession {
         let plan = RetryPlan::new(None, false, 1);
         let context =
             AttemptContext::<ThriftPool> { router, rotation: &rotation, call, head, upload: &upload, plan, turn: 0 };
-        context.record(AttemptStart { choice: None, may_retry: false, at: sent }, state, Some(&result));
+        context.record(AttemptStart { choice: None, may_retry: false, number: 1, at: sent }, state, Some(&result));
         CallRecord::resume(router, call, head.path(), record, state).finish(Some(&result));
     }
 

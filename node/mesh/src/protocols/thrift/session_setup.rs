@@ -129,7 +129,7 @@ impl CallProxy<ThriftPool> {
                 }
                 Err(failure) => failure,
             };
-            let start = AttemptStart { choice: Some(choice), may_retry: false, at: now };
+            let start = AttemptStart { choice: Some(choice), may_retry: false, number: history.attempts, at: now };
             context.record(start, history.last, Some(&Err(failure.clone())));
             history.mark_tried(Some(member.id()));
             if context.selection(&history.tried, Instant::now()).alternatives() == Alternatives::None {
