@@ -18,7 +18,7 @@ use weft_cluster_registry::registry::dead_letter_topic;
 use weft_proto::internal::v1::{GroupRecord, Redrive, Settle, TopicRecord};
 use weft_proto::v1::{AckedRange, Error, ErrorCode, Event, Permission, SettleEventsRequest, Settlement};
 
-use super::groups::find;
+use super::groups::{find, group_stat};
 use super::{CHANGE_TIMEOUT, PartitionOwners, Stats, TopicAdmin};
 
 /// The number of dead letters in one request.
@@ -75,6 +75,7 @@ struct ParkedRetry<'a> {
 
 impl TopicAdmin {
     /// Retries the dead letters at the requested positions of a group's dead-letter topic. Returns how many left the list.
+    /// Those that were already retried or dropped are ignored.
     pub(super) async fn retry_parked(
         &self,
         caller: &Caller,
@@ -131,8 +132,19 @@ impl ParkedRetry<'_> {
         is_ours.then_some(position)
     }
 
+    /// Returns whether the dead letter at a position has left the list.
+    fn is_resolved(&self, (partition, offset): Position) -> bool {
+        let list = self.copies.stats.get(&partition).and_then(|stat| group_stat(stat, self.list));
+        list.is_some_and(|list| {
+            offset < list.acked_below || list.acked.iter().any(|range| (range.first..=range.last).contains(&offset))
+        })
+    }
+
     /// Decides how the dead letter at a position is delivered. One that cannot be delivered stays listed.
     async fn collect(&mut self, position: Position) -> Result<(), Error> {
+        if self.is_resolved(position) {
+            return Ok(());
+        }
         let Some(copy) = self.copies.event(position).await? else { return Ok(()) };
         let Some((partition, offset)) = self.origin(&copy) else { return Ok(()) };
         let topic = self.originals.topic;
