@@ -138,6 +138,7 @@ async function settles(browser) {
   await page.goto(link("/groups/orders/billing"));
   await page.getByRole("checkbox").first().check();
   await page.getByRole("button", { name: "Retry selected" }).click();
+  await page.getByRole("button", { name: "Retry", exact: true }).click();
   await page.getByText("1 event queued for redelivery.").waitFor();
   await page.getByRole("button", { name: "Pause" }).click();
   await page.getByText("No events are delivered until the group is resumed.").waitFor();

@@ -160,6 +160,7 @@ async function resetsAndDeletesKafkaGroup(page) {
   await screenshot(page, "kafka group");
   await page.getByLabel("Move to").selectOption("now");
   await page.getByRole("button", { name: "Reset offsets" }).click();
+  await page.getByRole("button", { name: "Move the group" }).click();
   await page.getByText("Moved the group in 2 partitions.").waitFor();
   await page.getByRole("definition").getByText("idle", { exact: true }).waitFor();
   await page.getByLabel("Delete all committed offsets").check();
@@ -207,6 +208,7 @@ async function seeks(page) {
   await screenshot(page, "seek");
   await page.getByRole("textbox", { name: "Partition" }).fill("");
   await page.getByRole("button", { name: "Seek" }).click();
+  await page.getByRole("button", { name: "Move the group" }).click();
   await page.getByText("Moved the group in 2 partitions.").waitFor();
   await page.getByRole("definition").getByText("idle", { exact: true }).waitFor();
 }

@@ -91,6 +91,10 @@ async function act(page, event, action, outcome) {
   await page.goto(link("/groups/invoices/mail"));
   await page.getByLabel(`Pending event ${event}`).check();
   await page.getByRole("button", { name: action, exact: true }).click();
+  if (action === "Skip") {
+    await page.getByRole("heading", { name: "Skip 1 event of group mail?" }).waitFor();
+    await page.getByRole("button", { name: action }).click();
+  }
   await page.getByText(outcome).waitFor();
 }
 

@@ -21,6 +21,11 @@ const WAITING_MAX: usize = 1_000;
 /// The maximum number of denials recorded per second, so that a client that retries forever cannot fill the topic.
 const DENIALS_PER_SECOND: u32 = 20;
 
+tokio::task_local! {
+    /// Set by [`AuditLog::muted`] and [`AuditLog::unmuted`].
+    static IS_MUTED: bool;
+}
+
 /// An action that a caller performed or attempted. It contains no token secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AuditRecord {
@@ -71,6 +76,17 @@ impl AuditLog {
     /// Also records permitted requests, in `ledger`.
     pub fn with_ledger(self, ledger: AccessLedger) -> AuditLog {
         AuditLog { ledger, ..self }
+    }
+
+    /// Runs `work` without audit records, for requests that a user has not made, such as those that render a console page.
+    /// Tasks that `work` spawns are audited.
+    pub fn muted<F: Future>(work: F) -> impl Future<Output = F::Output> {
+        IS_MUTED.scope(true, work)
+    }
+
+    /// Runs `work` with audit records, even within [`AuditLog::muted`].
+    pub fn unmuted<F: Future>(work: F) -> impl Future<Output = F::Output> {
+        IS_MUTED.scope(false, work)
     }
 
     /// Returns the record of permitted requests, from which `weft role suggest` derives roles.
@@ -124,7 +140,9 @@ impl AuditLog {
 
     /// Returns whether a caller's actions are audited. Those of nodes are not, because they are in the nodes' logs.
     pub fn is_audited(&self, caller: &Caller) -> bool {
-        self.queue.is_some() && caller.credential != Credential::Node
+        self.queue.is_some()
+            && caller.credential != Credential::Node
+            && !IS_MUTED.try_with(|is_muted| *is_muted).unwrap_or(false)
     }
 
     /// Records an action and its result. At most 20 denials per second are recorded.

@@ -12,7 +12,7 @@ use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use weft_proto::v1::{self, Error, Event};
 
-use crate::{Sample, ScanRequest, ScanResult};
+use crate::{EventPredicate, Sample, ScanRequest, ScanResult};
 
 /// The future result of a backend request.
 pub type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Error>>;
@@ -27,6 +27,8 @@ pub type CallSummary = v1::FailedCall;
 pub type JsonBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 /// A cluster as one node sees it, with the permissions of one viewer. An empty namespace means `default`.
+///
+/// Actions are audited, with their denials. Reads within [`Backend::spawn`] are not.
 pub trait Backend: Send + Sync + 'static {
     /// The viewer's identity.
     fn viewer(&self) -> Viewer;
@@ -42,9 +44,17 @@ pub trait Backend: Send + Sync + 'static {
     fn authorize(&self) -> Result<(), Error>;
     /// Whether the viewer may see the names and states of everything in a namespace.
     fn may_see_namespace(&self, namespace: &str) -> bool;
+    /// The namespaces that are in use and that the viewer may see, by name.
+    fn namespaces(&self) -> Vec<String>;
+    /// Whether the viewer's roles allow an action, so that a page should offer it.
+    fn may(&self, namespace: &str, action: Action<'_>) -> bool;
 
     /// Runs `work` on the client workers.
     fn spawn(&self, work: BoxFuture<'static, ()>);
+    /// A random number.
+    fn random_id(&self) -> u64;
+    /// Whether this node reaches a majority of the registry's voters.
+    fn has_majority(&self) -> bool;
     /// The wall clock, in milliseconds since 1970.
     fn now_ms(&self) -> i64;
     /// The cluster's status.
@@ -66,20 +76,27 @@ pub trait Backend: Send + Sync + 'static {
     fn totals<'a>(&'a self, topics: &'a [v1::Topic]) -> BoxFuture<'a, BTreeMap<u32, TopicTotals>>;
     /// One topic with its partitions, groups and observers.
     fn topic<'a>(&'a self, namespace: &'a str, topic: &'a str) -> BackendFuture<'a, v1::TopicDescription>;
+    /// Each partition's first offset that was stored at or after a time, omitting partitions whose owner does not respond.
+    fn offsets_at<'a>(&'a self, topic: &'a v1::Topic, time_ms: i64) -> BoxFuture<'a, BTreeMap<u32, u64>>;
     /// Stored events, by partition and offset. Fails if none arrived because an owner did not respond.
     fn browse<'a>(&'a self, browse: BrowseRequest<'a>) -> BackendFuture<'a, Vec<StoredEvent>>;
     /// Reads a range of one partition and returns the matching events.
     fn scan<'a>(&'a self, scan: ScanRequest<'a>) -> BackendFuture<'a, ScanResult>;
     /// Converts an event as for a consumer that accepts this media type.
     fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event;
-    /// One page of a topic's delayed events.
-    fn delayed_events(&self, request: v1::ListDelayedEventsRequest)
-    -> BackendFuture<'_, v1::ListDelayedEventsResponse>;
+    /// Reads as many of a topic's delayed events as one request may, and returns those that match.
+    fn delayed_events<'a>(
+        &'a self,
+        request: v1::ListDelayedEventsRequest,
+        predicate: EventPredicate<'a>,
+    ) -> BackendFuture<'a, DelayedEvents>;
     /// Publishes one event.
     fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> BackendFuture<'a, v1::Receipt>;
 
     /// The groups of a namespace, by topic and name.
     fn groups<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Group>>;
+    /// If this group only tracks which dead letters are resolved, the topic that they come from. Lists omit such groups.
+    fn dead_letter_source(&self, namespace: &str, topic: &str, group: &str) -> Option<String>;
     /// One group with its cursors and consumers.
     fn group<'a>(
         &'a self,
@@ -89,10 +106,10 @@ pub trait Backend: Send + Sync + 'static {
     ) -> BackendFuture<'a, v1::GroupDescription>;
     /// Queueing metrics of a topic's groups, or of one group.
     fn flow(&self, which: v1::DescribeFlowRequest) -> BackendFuture<'_, Vec<v1::GroupFlow>>;
-    /// Changes a group's settings.
+    /// Pauses or resumes a group.
     fn configure_group(&self, change: v1::ConfigureGroupRequest) -> BackendFuture<'_, ()>;
-    /// Moves a group, and returns its new positions.
-    fn seek_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, Vec<v1::GroupPosition>>;
+    /// Moves a group.
+    fn seek_group<'a>(&'a self, seek: GroupSeek<'a>) -> BackendFuture<'a, ()>;
     /// One page of a group's running and retrying events.
     fn pending_events(&self, request: v1::ListPendingEventsRequest)
     -> BackendFuture<'_, v1::ListPendingEventsResponse>;
@@ -105,8 +122,8 @@ pub trait Backend: Send + Sync + 'static {
     fn kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, v1::KafkaGroup>;
     /// Whether the viewer may see a Kafka group that has offsets for these topics.
     fn may_see_kafka_group(&self, namespace: &str, topics: &[String]) -> bool;
-    /// Resets a Kafka group's offsets in one topic, and returns the number of partitions.
-    fn seek_kafka_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, usize>;
+    /// Resets a Kafka group's offsets in one topic.
+    fn seek_kafka_group<'a>(&'a self, seek: GroupSeek<'a>) -> BackendFuture<'a, ()>;
     /// The open Kafka transactions of a namespace that the viewer may see, oldest first. `*` selects all namespaces.
     fn kafka_transactions<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::KafkaTransaction>>;
     /// Deletes a Kafka group and its offsets.
@@ -129,7 +146,7 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// `UNAUTHENTICATED`, `PERMISSION_DENIED`.
-    fn check_tap(&self, namespace: &str, service: &str) -> Result<(), Error>;
+    fn check_tap<'a>(&'a self, namespace: &'a str, service: &'a str) -> BackendFuture<'a, ()>;
     /// Starts a tap on all nodes.
     fn tap(&self, filter: v1::TapServiceRequest) -> BackendFuture<'_, TapStream>;
     /// The owners of a service's keys; `None` unless it uses key ownership.
@@ -138,7 +155,12 @@ pub trait Backend: Send + Sync + 'static {
     /// The methods of a gRPC service, from its descriptors or by reflection.
     fn methods<'a>(&'a self, namespace: &'a str, grpc_service: &'a str) -> BackendFuture<'a, Vec<MethodInfo>>;
     /// Serves `POST /v1/call/{service}/{method}` as the JSON API does.
-    fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<JsonBody>>;
+    fn call<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+        request: Request<Full<Bytes>>,
+    ) -> BoxFuture<'a, Response<JsonBody>>;
 
     /// The schedules of a namespace, by name.
     fn schedules<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Schedule>>;
@@ -163,6 +185,51 @@ pub enum Viewer {
     Anonymous,
     /// The viewer has signed in as this principal.
     SignedIn(Arc<str>),
+}
+
+/// Something that a page offers only to viewers who may do it.
+#[derive(Clone, Copy, Debug)]
+pub enum Action<'a> {
+    /// Publishing an event, and pausing or firing a schedule.
+    Publish {
+        topic: &'a str,
+    },
+    /// Pausing or moving a group, and settling its events.
+    ManageGroup {
+        topic: &'a str,
+        group: &'a str,
+    },
+    /// Resetting or deleting the offsets of a Kafka group.
+    ManageKafkaGroup {
+        topic: &'a str,
+    },
+    Call {
+        service: &'a str,
+    },
+    Tap {
+        service: &'a str,
+    },
+}
+
+/// A request to move a group.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupSeek<'a> {
+    pub namespace: &'a str,
+    pub topic: &'a str,
+    pub group: &'a str,
+    /// The new position by partition.
+    pub offsets: &'a BTreeMap<u32, u64>,
+}
+
+/// A part of a topic's delayed events.
+#[derive(Debug, Default)]
+pub struct DelayedEvents {
+    /// Their `offset` is the ticket, and their `stored_ms` the due time.
+    pub matches: Vec<StoredEvent>,
+    /// Number of events that were read.
+    pub read: u64,
+    /// Empty if no more follow.
+    pub next_page_token: String,
 }
 
 /// The size of a topic.
@@ -211,8 +278,6 @@ pub struct BrowseRequest<'a> {
 pub enum BrowseStart {
     /// All partitions, this many events before the end.
     Last(u64),
-    /// All partitions, at the first event stored at or after this Unix time in milliseconds.
-    Time(i64),
     /// Only these partitions, at these offsets. Fails with `OFFSET_TRIMMED` if one is no longer retained.
     Offsets(BTreeMap<u32, u64>),
 }

@@ -1,11 +1,11 @@
-//! Calls a service method from the console's form through the node's JSON API, and reads as much of the response as a
+//! Calls a service method from the console's form through the node's JSON API, and keeps as much of the response as a
 //! page shows.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE};
-use http::{Request, Response};
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full};
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::query::encoded;
 use crate::{Backend, JsonBody, show};
 
-/// Maximum number of response bytes that are read.
+/// Maximum number of response bytes that are shown.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Added to a call's timeout. The JSON API enforces the timeout itself, but may first need time to fetch the method's
 /// descriptors.
@@ -29,6 +29,7 @@ pub(crate) struct Call<'a> {
     pub(crate) method: &'a str,
     /// The request as JSON. For a client-streaming method, one JSON value per message.
     pub(crate) message: &'a str,
+    pub(crate) metadata: HeaderMap,
     pub(crate) timeout: Duration,
 }
 
@@ -47,7 +48,7 @@ pub(crate) struct CallOutcome {
 pub(crate) async fn invoke(backend: &dyn Backend, call: &Call<'_>) -> (CallOutcome, Duration) {
     let began = Instant::now();
     let until = began + call.timeout + GRACE;
-    let outcome = match timeout_at(until, backend.call(request(call))).await {
+    let outcome = match timeout_at(until, backend.call(call.namespace, call.grpc_service, request(call))).await {
         Ok(response) => read(response, until).await,
         Err(_) => failed("DEADLINE", "timed out waiting for a response"),
     };
@@ -61,11 +62,15 @@ fn request(call: &Call<'_>) -> Request<Full<Bytes>> {
     let namespace = encoded(call.namespace);
     let namespace = if namespace.is_empty() { namespace } else { format!("&namespace={namespace}") };
     let uri = format!("/v1/call/{service}/{method}?timeout={seconds}s{namespace}");
+    let request = Request::post(uri).header("weft-caller", NAME).body(Full::from(call.message.to_owned()));
+    let mut request = request.expect("percent-encoded segments form a valid URI");
+    let headers = request.headers_mut();
+    headers.extend(call.metadata.clone());
     // Request server-sent events, so that the messages of a streaming response are shown even if the stream fails
     // later.
-    let request = Request::post(uri).header(ACCEPT, "text/event-stream").header(CONTENT_TYPE, "application/json");
-    let request = request.header("weft-caller", NAME).body(Full::new(Bytes::from(call.message.to_owned())));
-    request.expect("percent-encoded segments form a valid URI")
+    headers.insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    request
 }
 
 fn failed(code: &str, why: &str) -> CallOutcome {
@@ -75,49 +80,63 @@ fn failed(code: &str, why: &str) -> CallOutcome {
 async fn read(response: Response<JsonBody>, until: Instant) -> CallOutcome {
     let (head, mut body) = response.into_parts();
     let kind = head.headers.get(CONTENT_TYPE).map(|kind| String::from_utf8_lossy(kind.as_bytes()).into_owned());
-    let mut bytes = Vec::new();
-    let mut end = None;
-    while bytes.len() <= RESPONSE_BYTES_MAX {
+    let mut ends = ResponseEnds::default();
+    let interruption = loop {
         match timeout_at(until, body.frame()).await {
-            Ok(Some(Ok(frame))) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
-            Ok(None) => break,
-            Ok(Some(Err(_))) => {
-                end = Some(("OUTCOME_UNKNOWN".to_owned(), "the response was interrupted".to_owned()));
-                break;
-            }
-            Err(_) => {
-                end = Some(("DEADLINE".to_owned(), "timed out before the response was complete".to_owned()));
-                break;
-            }
+            Ok(Some(Ok(frame))) => ends.push(&frame.into_data().unwrap_or_default()),
+            Ok(None) => break None,
+            Ok(Some(Err(_))) => break Some(("OUTCOME_UNKNOWN".to_owned(), "the response was interrupted".to_owned())),
+            Err(_) => break Some(("DEADLINE".to_owned(), "timed out before the response was complete".to_owned())),
         }
-    }
-    let is_truncated = bytes.len() > RESPONSE_BYTES_MAX;
-    bytes.truncate(RESPONSE_BYTES_MAX);
-    let text = String::from_utf8_lossy(&bytes);
+    };
+
+    let text = String::from_utf8_lossy(show::prefix(&ends.first, RESPONSE_BYTES_MAX));
     let (messages, failure) = match kind.unwrap_or_default() {
-        kind if kind.starts_with("text/event-stream") => events(&text),
+        kind if kind.starts_with("text/event-stream") => {
+            (messages(&text), stream_error(&String::from_utf8_lossy(&ends.last)))
+        }
         _ if head.status.is_success() => (vec![show::data(text.as_bytes()).1], None),
         _ => (Vec::new(), Some(problem(&text, head.status.as_str()))),
     };
-    CallOutcome { messages, failure: failure.or(end), is_truncated }
+    CallOutcome { messages, failure: failure.or(interruption), is_truncated: ends.first.len() > RESPONSE_BYTES_MAX }
 }
 
-/// Parses server-sent events into the complete messages and the error, if any. An incomplete last event is dropped.
-fn events(text: &str) -> (Vec<String>, Option<(String, String)>) {
-    let mut messages = Vec::new();
-    let mut failure = None;
-    let (whole, _) = text.rsplit_once("\n\n").unwrap_or_default();
-    for event in whole.split("\n\n") {
-        let field =
-            |name: &str| event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim_start();
-        match (field("event:"), field("data:")) {
-            // Keep-alive comments have no data.
-            ("end", _) | (_, "") => {}
-            ("error", data) => failure = Some(problem(data, "UNKNOWN")),
-            (_, data) => messages.push(show::data(data.as_bytes()).1),
+/// The start of a response, which is shown, and its end, which holds a stream's error.
+#[derive(Default)]
+struct ResponseEnds {
+    first: Vec<u8>,
+    last: Vec<u8>,
+}
+
+impl ResponseEnds {
+    fn push(&mut self, bytes: &[u8]) {
+        if self.first.len() <= RESPONSE_BYTES_MAX {
+            self.first.extend_from_slice(bytes);
+        }
+        self.last.extend_from_slice(bytes);
+        if self.last.len() > 2 * RESPONSE_BYTES_MAX {
+            self.last.drain(..self.last.len() - RESPONSE_BYTES_MAX);
         }
     }
-    (messages, failure)
+}
+
+/// Returns the messages of server-sent events. One that was cut is returned only if it is the first.
+fn messages(text: &str) -> Vec<String> {
+    let whole = text.rsplit_once("\n\n").map_or(text, |(whole, _)| whole);
+    let events = whole.split("\n\n").filter(|event| !matches!(field(event, "event:"), "end" | "error"));
+    // Keep-alive comments have no data.
+    let data = events.map(|event| field(event, "data:")).filter(|data| !data.is_empty());
+    data.map(|data| show::data(data.as_bytes()).1).collect()
+}
+
+/// Returns the error among server-sent events, if there is one.
+fn stream_error(text: &str) -> Option<(String, String)> {
+    let event = text.rsplit("\n\n").find(|event| field(event, "event:") == "error")?;
+    Some(problem(field(event, "data:"), "UNKNOWN"))
+}
+
+fn field<'a>(event: &'a str, name: &str) -> &'a str {
+    event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim_start()
 }
 
 /// Returns the error code and message of a problem details document. `code` is the default if it has no code.
@@ -168,7 +187,8 @@ mod tests {
         assert_eq!(outcome.messages, ["1", "2"]);
         assert_eq!(outcome.failure, Some(("DEADLINE".into(), "late".into())));
         assert_eq!(outcome_of(200, "text/event-stream", "data: 1\n\nevent: end\ndata: {}\n\n").await.failure, None);
-        let long = outcome_of(200, "text/event-stream", "data: 123\n\n".repeat(10_000)).await;
+        let long = outcome_of(200, "text/event-stream", "data: 123\n\n".repeat(30_000) + &text[8..]).await;
+        assert_eq!(long.failure, outcome.failure, "the error follows the part that is shown");
         assert!(
             long.is_truncated && long.messages.iter().all(|message| message == "123"),
             "a truncated message is dropped"

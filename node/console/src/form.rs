@@ -1,5 +1,6 @@
 //! Reads posted forms, parses their fields, and keeps the input of those that are rejected.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -90,6 +91,22 @@ pub(crate) fn parse_time(label: &str, text: &str) -> Result<Option<i64>, PageErr
     let time = humantime::parse_rfc3339_weak(&format!("{text}{seconds}")).map_err(invalid)?;
     let ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     Ok(Some(i64::try_from(ms).unwrap_or(i64::MAX)))
+}
+
+/// Formats offsets by partition as `PARTITION-OFFSET_PARTITION-OFFSET`, for a link or a hidden field.
+pub(crate) fn format_offsets(offsets: impl IntoIterator<Item = (u32, u64)>) -> String {
+    let positions: Vec<_> = offsets.into_iter().map(|(partition, offset)| format!("{partition}-{offset}")).collect();
+    positions.join("_")
+}
+
+/// Parses the result of [`format_offsets`].
+pub(crate) fn parse_offsets(text: &str) -> Result<BTreeMap<u32, u64>, PageError> {
+    let position = |position: &str| {
+        let (partition, offset) = position.split_once('-')?;
+        Some((partition.parse().ok()?, offset.parse().ok()?))
+    };
+    let offsets: Option<_> = text.split_terminator('_').map(position).collect();
+    offsets.ok_or_else(|| PageError::invalid("The position in this link is invalid. Start again"))
 }
 
 /// The body of a request to the console.

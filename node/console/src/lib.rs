@@ -4,6 +4,7 @@
 //! files. It reads and changes the cluster only through the [`Backend`], which applies the viewer's permissions.
 //!
 //! - `guard` rejects DNS rebinding and cross-site forms, and `sign_in` keeps the viewer's token in a cookie.
+//! - `once` keeps a form from running twice.
 //! - `pages` routes requests and renders HTML with `maud`, which escapes all text. `table`, `chart`, `plot`, `graph`
 //!   and `show` are its building blocks.
 //! - `history` keeps one hour of samples for charts and group states, and `health` derives states from measurements.
@@ -20,6 +21,7 @@ mod cache;
 mod call;
 mod call_graph;
 mod chart;
+mod cursor;
 mod form;
 mod graph;
 mod guard;
@@ -28,6 +30,7 @@ mod history;
 mod live;
 pub mod measures;
 mod methods;
+mod once;
 mod pages;
 mod plot;
 mod query;
@@ -58,8 +61,8 @@ use tokio_util::sync::CancellationToken;
 use weft_proto::v1::Error;
 
 pub use backend::{
-    Backend, BackendFuture, BrowseRequest, BrowseStart, CallSummary, JsonBody, MethodInfo, StoredEvent, TapStream,
-    TopicTotals, Viewer,
+    Action, Backend, BackendFuture, BrowseRequest, BrowseStart, CallSummary, DelayedEvents, GroupSeek, JsonBody,
+    MethodInfo, StoredEvent, TapStream, TopicTotals, Viewer,
 };
 pub use history::{DeadLetterSample, GroupProgress, GroupSample, KafkaGroupSample, SAMPLE_INTERVAL, Sample};
 pub use search::{EventPredicate, ScanRequest, ScanResult};
@@ -69,6 +72,7 @@ use form::Form;
 use history::{History, Recorder, SeriesKey};
 use live::LiveStreams;
 use methods::MethodCache;
+use once::UsedTokens;
 use pages::{FormOutcome, Page};
 use query::Query;
 use rates::Rates;
@@ -99,13 +103,15 @@ struct Inner {
     live: LiveStreams,
     recorder: Recorder,
     taps: OpenTaps,
+    tokens: UsedTokens,
 }
 
 impl Console {
     /// Creates a console. `backend` has the permissions of a viewer who has not signed in. `hosts` are the domain names
     /// under which browsers reach it; IP addresses and names without a dot need not be listed.
     pub fn new(backend: Arc<dyn Backend>, hosts: Vec<String>) -> Console {
-        Console { inner: Arc::new(Inner { hosts, ..Inner::default() }), backend }
+        let tokens = UsedTokens::new(backend.now_ms());
+        Console { inner: Arc::new(Inner { hosts, tokens, ..Inner::default() }), backend }
     }
 
     /// Registers the `weft_console_*` metrics.
@@ -155,23 +161,26 @@ impl Console {
             if let Err(rejection) = guard::host(&parts.headers, &self.inner.hosts) {
                 return secured(rejection.into_page().response(self, &Query::default()));
             }
-            let query = Query::new(&parts.uri);
+            let mut query = Query::new(&parts.uri);
             let reads = matches!(parts.method, http::Method::GET | http::Method::HEAD);
             if let Some(asset) = assets::find(&query).filter(|_| reads) {
                 return asset;
             }
+            query.token = self.inner.tokens.issue(self.backend());
+            let is_live = reads && live::is_requested(&parts.headers);
             let console = match self.authenticated(&parts.headers, from) {
                 Ok(console) => console,
                 // A viewer whose token has expired must be able to sign in again.
                 Err(_) if sign_in::SessionAction::at(&query).is_some() => self.clone(),
+                Err(_) if is_live => return secured(live::reload()),
                 Err(refusal) => return secured(sign_in::page(&query, &refusal.message).response(self, &query)),
             };
             let result = match parts.method {
-                // Live streams are limited, so only authorized viewers get one.
-                _ if reads && live::is_requested(&parts.headers) && console.backend.authorize().is_ok() => {
-                    Ok(console.inner.live.serve(console.clone(), query.clone(), closing))
-                }
-                _ if reads => Ok(console.page(&query).await.response(&console, &query)),
+                _ if is_live => Ok(console.inner.live.serve(console.clone(), query.clone(), closing)),
+                _ if reads => Ok(match pages::namespaces::redirect(&console, &query) {
+                    Some(location) => see_other(&location),
+                    None => console.page(&query).await.response(&console, &query),
+                }),
                 http::Method::POST => console.handle_post(&parts.headers, from, &query, body).await,
                 _ => {
                     Err(PageError::new(StatusCode::METHOD_NOT_ALLOWED, "Use GET, or submit one of the console's forms"))
@@ -201,23 +210,29 @@ impl Console {
         let form = form::read(body).await;
         match sign_in::SessionAction::at(query) {
             Some(sign_in::SessionAction::SignIn) => sign_in::handle_sign_in(self, headers, from, &form?),
-            Some(sign_in::SessionAction::SignOut) => Ok(sign_in::handle_sign_out(headers)),
+            Some(sign_in::SessionAction::SignOut) => {
+                self.inner.live.end_streams_of(self.backend.viewer());
+                Ok(sign_in::handle_sign_out(headers))
+            }
             None => self.change(query, form).await,
         }
     }
 
     /// Returns the requested page, or an error page.
     async fn page(&self, query: &Query) -> Page {
-        // Checked for each live update too, so that updates end when the token does.
-        if let Err(refusal) = self.backend.authorize() {
-            return sign_in::access_denied(refusal, query, &self.backend.viewer());
-        }
-        if sign_in::SessionAction::at(query).is_some() {
-            return sign_in::page(query, "");
-        }
         let console = self.clone();
         let query = query.clone();
-        let page = self.run_on_workers(async move { pages::find(&console, &query).await });
+        let page = self.run_on_workers(async move {
+            // Checked for each live update too, so that updates end when the token does.
+            if let Err(refusal) = console.backend.authorize() {
+                return Ok(sign_in::access_denied(refusal, &query, &console.backend.viewer()));
+            }
+            if sign_in::SessionAction::at(&query).is_some() {
+                return Ok(sign_in::page(&query, ""));
+            }
+            let page = pages::find(&console, &query).await.unwrap_or_else(PageError::into_page);
+            Ok(page.with_warnings(&console, &query))
+        });
         page.await.unwrap_or_else(PageError::into_page)
     }
 
@@ -225,10 +240,14 @@ impl Console {
         self.backend.authorize()?;
         let console = self.clone();
         let at = query.clone();
-        let done = self.run_on_workers(async move { pages::submit(&console, &at, form).await }).await?;
-        Ok(match done {
+        let (sender, outcome) = oneshot::channel();
+        // A second click cancels the browser's first request, whose action must still run to its end.
+        self.backend().spawn(Box::pin(async move {
+            let _ = sender.send(pages::submit(&console, &at, form).await);
+        }));
+        Ok(match outcome.await.map_err(|_| PageError::stopping())?? {
             FormOutcome::Redirect(location) => see_other(&location),
-            FormOutcome::Render(page) => page.response(self, query),
+            FormOutcome::Render(page) | FormOutcome::Ask(page) => page.response(self, query),
         })
     }
 
@@ -247,8 +266,7 @@ impl Console {
             // The browser may have disconnected.
             let _ = sender.send(done);
         }));
-        let stopping = |_| PageError::new(StatusCode::SERVICE_UNAVAILABLE, "The node is shutting down");
-        result.await.map_err(stopping)?
+        result.await.map_err(|_| PageError::stopping())?
     }
 
     fn backend(&self) -> &dyn Backend {
@@ -286,6 +304,10 @@ impl PageError {
 
     fn invalid(message: impl Into<String>) -> PageError {
         PageError::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    fn stopping() -> PageError {
+        PageError::new(StatusCode::SERVICE_UNAVAILABLE, "The node is shutting down")
     }
 
     fn into_page(self) -> Page {

@@ -1,25 +1,24 @@
 //! Live updates of pages. A request that accepts server-sent events receives the page's content again whenever it
-//! changes.
+//! changes, and otherwise an `unchanged` event, from which the browser knows the age of its data.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::Stream;
-use futures::stream;
+use futures::{Stream, StreamExt, stream};
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Full, StreamBody};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast};
 use tokio_util::sync::CancellationToken;
 
 use crate::query::Query;
-use crate::{Body, Console, PageError};
+use crate::{Body, Console, PageError, Viewer};
 
 /// Maximum number of concurrent live pages. Each holds one of the admin port's connections, which probes and metric
 /// scrapes need too.
@@ -27,12 +26,16 @@ const STREAMS_MAX: usize = 16;
 /// Interval at which a live page is rendered again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const KIND: &str = "text/event-stream";
+const UNCHANGED: &str = "event: unchanged\ndata:\n\n";
+/// Makes the browser load the page again, because it is no longer one with live updates.
+const RELOAD: &str = "event: reload\ndata:\n\n";
 
 /// Limits and counts the live streams.
 pub(crate) struct LiveStreams {
     permits: Arc<Semaphore>,
     open: Gauge,
     refused: Counter,
+    sign_outs: broadcast::Sender<Viewer>,
 }
 
 impl Default for LiveStreams {
@@ -41,6 +44,7 @@ impl Default for LiveStreams {
             permits: Arc::new(Semaphore::new(STREAMS_MAX)),
             open: Gauge::default(),
             refused: Counter::default(),
+            sign_outs: broadcast::Sender::new(STREAMS_MAX),
         }
     }
 }
@@ -76,7 +80,13 @@ impl LiveStreams {
         );
     }
 
-    /// Streams a page's content whenever it changes, until the client disconnects or `closing` is cancelled.
+    /// Ends the streams of a viewer who has signed out. Their other browsers still have a cookie, and reconnect.
+    pub(crate) fn end_streams_of(&self, viewer: Viewer) {
+        // There may be no stream.
+        let _ = self.sign_outs.send(viewer);
+    }
+
+    /// Streams a page's content whenever it changes, until the client disconnects or signs out, or `closing` is cancelled.
     pub(crate) fn serve(&self, console: Console, query: Query, closing: CancellationToken) -> Response<Body> {
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             self.refused.inc();
@@ -86,32 +96,43 @@ impl LiveStreams {
         };
         self.open.inc();
         let slot = StreamPermit { open: self.open.clone(), _permit: permit };
-        let mut response = Response::new(StreamBody::new(changes(console, query, closing, slot)).boxed_unsync());
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(KIND));
-        response
+        let mut sign_outs = self.sign_outs.subscribe();
+        let viewer = console.backend().viewer();
+        let signed_out = async move { while sign_outs.recv().await.is_ok_and(|other| other != viewer) {} };
+        let events = changes(console, query, slot).take_until(closing.cancelled_owned()).take_until(signed_out);
+        let frames = events.map(|event| Ok::<_, Infallible>(Frame::data(Bytes::from(event))));
+        event_response(StreamBody::new(frames).boxed_unsync())
     }
 }
 
-fn changes(
-    console: Console,
-    query: Query,
-    closing: CancellationToken,
-    slot: StreamPermit,
-) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> + Send {
-    stream::unfold((String::new(), slot), move |(last, slot)| {
+/// Responds to a request for live updates whose token is no longer valid.
+pub(crate) fn reload() -> Response<Body> {
+    event_response(Full::from(RELOAD).boxed_unsync())
+}
+
+fn event_response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(KIND));
+    response
+}
+
+/// Returns the events of a page. The first one comes at once, because the browser may have been without updates for long.
+fn changes(console: Console, query: Query, slot: StreamPermit) -> impl Stream<Item = String> + Send {
+    stream::unfold(Some((String::new(), slot)), move |state| {
         let console = console.clone();
         let query = query.clone();
-        let closing = closing.clone();
         async move {
-            tokio::select! {
-                biased;
-                () = closing.cancelled() => return None,
-                () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+            let (last, slot) = state?;
+            if !last.is_empty() {
+                tokio::time::sleep(REFRESH_INTERVAL).await;
             }
-            let content = console.page(&query).await.content().into_string();
-            // If nothing changed, send a comment as a keep-alive. The write detects a client that has disconnected.
-            let event = if content == last { ":\n\n".to_owned() } else { event(&content) };
-            Some((Ok(Frame::data(event.into())), (content, slot)))
+            let page = console.page(&query).await;
+            if !page.is_live() {
+                return Some((RELOAD.to_owned(), None));
+            }
+            let content = page.content().into_string();
+            let event = if content == last { UNCHANGED.to_owned() } else { event(&content) };
+            Some((event, Some((content, slot))))
         }
     })
 }

@@ -7,6 +7,7 @@ use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 
 use crate::ROOT;
 use crate::form::RejectedForm;
+use crate::once::FormToken;
 
 /// A page of the console with its parameters.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +16,8 @@ pub(crate) struct Query {
     segments: Vec<String>,
     params: Vec<(String, String)>,
     rejected: Option<Arc<RejectedForm>>,
+    /// The token for the forms of the response.
+    pub(crate) token: FormToken,
 }
 
 impl Query {
@@ -23,7 +26,7 @@ impl Query {
         let below = path.strip_prefix(ROOT).unwrap_or_default().trim_start_matches('/');
         let segments = below.split('/').filter(|part| !part.is_empty()).map(decoded).collect();
         let params = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
-        Query { path: path.to_owned(), segments, params, rejected: None }
+        Query { path: path.to_owned(), segments, params, ..Query::default() }
     }
 
     /// Returns a query whose links lead to the pages of a namespace.
@@ -39,6 +42,7 @@ impl Query {
             segments: segments.iter().map(|segment| (*segment).to_owned()).collect(),
             params: self.params.clone(),
             rejected: Some(Arc::new(form)),
+            token: self.token,
         }
     }
 

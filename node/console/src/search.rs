@@ -7,9 +7,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 use weft_cluster_base::history;
-use weft_proto::v1::{Error, Event, OffsetGap};
+use weft_proto::v1::{Error, Event, OffsetGap, PartitionDescription};
 
-use crate::table::ROWS_MAX;
 use crate::{Backend, StoredEvent};
 
 /// A search stops after the round in which it reaches one of these limits.
@@ -18,7 +17,7 @@ pub(crate) const BYTES_MAX: usize = 64 << 20;
 pub(crate) const DURATION_MAX: Duration = Duration::from_secs(3);
 /// Number of partitions that one round reads concurrently.
 const PARTITIONS_PER_ROUND: usize = 4;
-/// Number of offsets in a partition's first chunk, and in its largest.
+/// Maximum number of offsets in a partition's first chunk, and in any.
 const CHUNK_FIRST: u64 = 64;
 const CHUNK_MAX: u64 = 4_096;
 /// Chunks grow while they are smaller than this.
@@ -65,16 +64,20 @@ pub(crate) struct PartitionSearch {
 }
 
 impl PartitionSearch {
-    pub(crate) fn new(partition: u32, offsets: Range<u64>, gaps: Vec<OffsetGap>) -> PartitionSearch {
-        let remaining = offsets.start.min(offsets.end)..offsets.end;
-        PartitionSearch {
-            partition,
-            began_below: offsets.end,
-            remaining,
+    /// Prepares the search of those `offsets` that a partition holds. Returns `None` if its owner did not respond.
+    pub(crate) fn new(described: &PartitionDescription, offsets: Range<u64>) -> Option<PartitionSearch> {
+        let stored = described.start_offset?..described.end_offset?;
+        let end = offsets.end.min(stored.end);
+        // A small first chunk of large events leaves enough of the limit for the newest events of the other partitions.
+        let event_bytes = described.bytes() / history::count(stored.clone(), &described.gaps).max(1);
+        Some(PartitionSearch {
+            partition: described.partition,
+            began_below: end,
+            remaining: offsets.start.max(stored.start).min(end)..end,
             reached_ms: i64::MAX,
-            chunk: CHUNK_FIRST,
-            gaps,
-        }
+            chunk: (CHUNK_BYTES as u64 / event_bytes.max(1)).clamp(1, CHUNK_FIRST),
+            gaps: described.gaps.clone(),
+        })
     }
 
     /// Returns the number of offsets that have been searched.
@@ -115,6 +118,8 @@ pub(crate) struct Search<'a> {
     pub(crate) predicate: EventPredicate<'a>,
     /// Events stored before this time are not wanted.
     pub(crate) since_ms: i64,
+    /// The number of matches on a page.
+    pub(crate) page_size: usize,
     pub(crate) partitions: Vec<PartitionSearch>,
 }
 
@@ -159,9 +164,9 @@ impl Search<'_> {
 
     /// Returns the indexes of the partitions that have gone back the least far in time, if they can improve `matches`.
     fn next_partitions(&self, matches: &[StoredEvent]) -> Vec<usize> {
-        let page_ends_ms = matches.get(ROWS_MAX - 1).map_or(i64::MIN, |stored| stored.stored_ms);
+        let page_ends_ms = matches.get(self.page_size - 1).map_or(i64::MIN, |stored| stored.stored_ms);
         let is_open = |it: &PartitionSearch| {
-            let has_left_page = matches.len() == ROWS_MAX && it.reached_ms <= page_ends_ms;
+            let has_left_page = matches.len() == self.page_size && it.reached_ms <= page_ends_ms;
             !it.remaining.is_empty() && !has_left_page
         };
         let mut next: Vec<usize> =
@@ -179,7 +184,7 @@ impl Search<'_> {
     /// Keeps the newest matches, and returns the offsets of the others to their partitions for the next page.
     fn keep_one_page(&mut self, matches: &mut Vec<StoredEvent>) {
         matches.sort_by_key(|stored| Reverse((stored.stored_ms, stored.offset)));
-        for stored in matches.split_off(matches.len().min(ROWS_MAX)) {
+        for stored in matches.split_off(matches.len().min(self.page_size)) {
             for partition in self.partitions.iter_mut().filter(|it| it.partition == stored.partition) {
                 partition.remaining.end = partition.remaining.end.max(stored.offset + 1);
             }

@@ -9,6 +9,8 @@ use serde::de::IgnoredAny;
 
 /// The placeholder for an unknown value.
 pub(crate) const UNKNOWN: &str = "–";
+/// Maximum number of characters of a text in a table before it must be expanded.
+const COLLAPSED_CHARS_MAX: usize = 120;
 
 /// The severity of a state, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,6 +105,13 @@ pub(crate) fn seconds(seconds: f64) -> String {
     }
 }
 
+/// Formats a period exactly, in the largest unit that divides it.
+pub(crate) fn period(ms: u64) -> String {
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute"), (1_000, "second")];
+    let (size, name) = units.into_iter().find(|(size, _)| ms.is_multiple_of(*size)).unwrap_or((1, "millisecond"));
+    if ms == size { name.to_owned() } else { counted(ms / size, name) }
+}
+
 /// A time in UTC.
 pub(crate) fn time(ms: i64) -> Html {
     let exact = stamp(ms);
@@ -136,16 +145,31 @@ fn stamp(ms: i64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
+/// Returns at most `bytes_max` bytes. Text is cut between characters, so that it stays text.
+pub(crate) fn prefix(bytes: &[u8], bytes_max: usize) -> &[u8] {
+    let cut = &bytes[..bytes.len().min(bytes_max)];
+    match std::str::from_utf8(cut) {
+        Err(error) if cut.len() < bytes.len() && error.error_len().is_none() => &cut[..error.valid_up_to()],
+        _ => cut,
+    }
+}
+
+/// Renders a text that can be expanded if it is long. Its first and last lines always show, because a stack trace has its cause in
+/// one of them.
+pub(crate) fn expandable(text: &str) -> Html {
+    let text = text.trim();
+    let shortened = |text: &str| line(text.trim().as_bytes(), COLLAPSED_CHARS_MAX);
+    let summary = match text.split_once('\n').zip(text.rsplit_once('\n')) {
+        Some(((first, _), (_, last))) => format!("{} … {}", shortened(first), shortened(last)),
+        None => shortened(text),
+    };
+    html! { @if summary == text { (text) } @else { details { summary { (summary) } pre tabindex="0" { (text) } } } }
+}
+
 /// Formats bytes as one line of at most `letters_max` characters, or as their size if they are not UTF-8.
 pub(crate) fn line(bytes: &[u8], letters_max: usize) -> String {
-    let cut = &bytes[..bytes.len().min(letters_max * 4)];
-    let text = match std::str::from_utf8(cut) {
-        Ok(text) => text.to_owned(),
-        // The cut may have split a multi-byte character.
-        Err(error) if cut.len() < bytes.len() && error.error_len().is_none() => {
-            String::from_utf8_lossy(&cut[..error.valid_up_to()]).into_owned()
-        }
-        Err(_) => return format!("{} of binary data", self::bytes(bytes.len() as u64)),
+    let Ok(text) = std::str::from_utf8(prefix(bytes, letters_max * 4)) else {
+        return format!("{} of binary data", self::bytes(bytes.len() as u64));
     };
     let mut shown: String = text.chars().take(letters_max).map(|it| if it.is_control() { ' ' } else { it }).collect();
     if shown.len() < bytes.len() {
@@ -227,6 +251,7 @@ mod tests {
         assert_eq!([rate(None), rate(Some(0.25)), rate(Some(1234.4))], ["–", "0.2", "1\u{202f}234"]);
         let shares = [0.0, 0.000_01, 0.43, 0.999_99, 1.0].map(percent);
         assert_eq!(shares, ["0%", "0.1%", "43%", "99.9%", "100%"]);
+        assert_eq!([86_400_000, 5_400_000, 1_500].map(period), ["day", "90 minutes", "1\u{202f}500 milliseconds"]);
         assert!(ago(i64::MIN / 2, 0).into_string().contains("days ago"));
     }
 
@@ -245,6 +270,7 @@ mod tests {
     fn a_line_is_cut_between_letters() {
         assert_eq!(line("a\nb".as_bytes(), 9), "a b");
         assert_eq!(line("äöü".repeat(9).as_bytes(), 2), "äö…");
+        assert_eq!(data(prefix("日本語".as_bytes(), 8)), ("text", "日本".into()));
         assert_eq!(line(&[0xff, 0], 9), "2 B of binary data");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use http::header::{COOKIE, HeaderMap, HeaderValue, LOCATION, ORIGIN, SET_COOKIE};
+use http::header::{COOKIE, HOST, HeaderMap, HeaderValue, LOCATION, ORIGIN, SET_COOKIE};
 use http::{Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use maud::{Html, html};
@@ -13,9 +13,6 @@ use crate::pages::Page;
 use crate::query::Query;
 use crate::{Body, Console, PageError, ROOT, Viewer};
 
-/// The cookie that holds the token. Cookies are not scoped by port, so other ports of this host also receive it for
-/// paths below `/console`.
-const NAME: &str = "weft-token";
 /// The path segments of the sign-in and sign-out forms.
 const IN: &str = "sign-in";
 const OUT: &str = "sign-out";
@@ -37,11 +34,22 @@ impl SessionAction {
     }
 }
 
+/// Returns the name of the cookie that holds the token. Browsers do not scope cookies by port, so the name contains it: two
+/// clusters on one host would otherwise replace each other's token.
+fn cookie_name(headers: &HeaderMap) -> String {
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    match host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()) {
+        Some(port) => format!("weft-token-{port}"),
+        None => "weft-token".to_owned(),
+    }
+}
+
 /// Returns the token in the request's cookie.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
+    let own = cookie_name(headers);
     let lines = headers.get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
     let cookies = lines.flat_map(|line| line.split(';')).filter_map(|cookie| cookie.trim().split_once('='));
-    cookies.filter(|(name, _)| *name == NAME).map(|(_, token)| token).find(|token| !token.is_empty())
+    cookies.filter(|(name, _)| *name == own).map(|(_, token)| token).find(|token| !token.is_empty())
 }
 
 /// Returns the page for a viewer who was denied access: the sign-in form if another token could help, or else an error
@@ -134,7 +142,8 @@ fn cookie(token: &str, more: &str, headers: &HeaderMap) -> Option<HeaderValue> {
     // The `Origin` header reveals TLS even if a proxy in front of this port terminates it.
     let is_within_tls = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
     let secure = if is_within_tls { "; Secure" } else { "" };
-    let text = format!("{NAME}={token}; Path={ROOT}; HttpOnly; SameSite=Strict{secure}{more}");
+    let name = cookie_name(headers);
+    let text = format!("{name}={token}; Path={ROOT}; HttpOnly; SameSite=Strict{secure}{more}");
     let mut value = is_plain.then(|| HeaderValue::try_from(text).ok()).flatten()?;
     value.set_sensitive(true);
     Some(value)

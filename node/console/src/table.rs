@@ -31,6 +31,7 @@ struct Column<'a, T> {
 pub(crate) struct Table<'a, T> {
     caption: &'static str,
     columns: Vec<Column<'a, T>>,
+    row_key: Option<Box<dyn Fn(&T) -> String + 'a>>,
 }
 
 /// One page of rows.
@@ -38,12 +39,19 @@ pub(crate) struct Selection<T> {
     pub(crate) rows: Vec<T>,
     page: usize,
     total: usize,
+    /// Whether all rows were sorted as requested before this page was selected.
+    is_sorted: bool,
 }
 
 impl<'a, T> Table<'a, T> {
     /// `caption` is the table's name for screen readers.
     pub(crate) fn new(caption: &'static str) -> Table<'a, T> {
-        Table { caption, columns: Vec::new() }
+        Table { caption, columns: Vec::new(), row_key: None }
+    }
+
+    /// Identifies the rows, so that a live update keeps each one's focus and expanded text.
+    pub(crate) fn keyed(self, key: impl Fn(&T) -> String + 'a) -> Table<'a, T> {
+        Table { row_key: Some(Box::new(key)), ..self }
     }
 
     /// A column of text, sorted by `key`.
@@ -91,22 +99,24 @@ impl<'a, T> Table<'a, T> {
 
     /// Sorts the rows and selects the requested page.
     pub(crate) fn select(&self, query: &Query, mut rows: Vec<T>) -> Selection<T> {
-        self.sort(query, &mut rows);
+        let is_sorted = self.sort(query, &mut rows);
         let total = rows.len();
         let pages = total.div_ceil(ROWS_MAX).max(1);
         let page = usize::try_from(query.number("page").unwrap_or(1)).unwrap_or(pages).clamp(1, pages);
         let rows = rows.into_iter().skip((page - 1) * ROWS_MAX).take(ROWS_MAX).collect();
-        Selection { rows, page, total }
+        Selection { rows, page, total, is_sorted }
     }
 
-    fn sort(&self, query: &Query, rows: &mut [T]) {
+    /// Returns false if the table has no such column.
+    fn sort(&self, query: &Query, rows: &mut [T]) -> bool {
         let (name, is_descending) = requested_sort(query);
         let column = self.columns.iter().find(|column| column.title == name);
-        let Some(key) = column.and_then(|column| column.key.as_ref()) else { return };
+        let Some(key) = column.and_then(|column| column.key.as_ref()) else { return false };
         rows.sort_by(|a, b| {
             let order = key(a).partial_cmp(&key(b)).unwrap_or(Ordering::Equal);
             if is_descending { order.reverse() } else { order }
         });
+        true
     }
 
     /// Sorts the rows and renders the requested page.
@@ -117,28 +127,31 @@ impl<'a, T> Table<'a, T> {
     /// Renders all rows on one page, for a list that is short or already paginated.
     pub(crate) fn render_all(&self, query: &Query, rows: Vec<T>) -> Html {
         let total = rows.len().min(ROWS_MAX);
-        self.render_selected(query, Selection { rows, page: 1, total })
+        self.render_selected(query, Selection { rows, page: 1, total, is_sorted: true })
     }
 
     /// Renders a page of rows that was already selected, possibly by a table with other columns.
     pub(crate) fn render_selected(&self, query: &Query, mut selection: Selection<T>) -> Html {
-        self.sort(query, &mut selection.rows);
+        let is_partly_sorted =
+            self.sort(query, &mut selection.rows) && !selection.is_sorted && selection.total > ROWS_MAX;
         html! {
             div.scroll role="region" aria-label=(self.caption) tabindex="0" {
                 table {
                     thead { tr { @for column in &self.columns { (self.head(query, column)) } } }
                     tbody {
                         @for row in &selection.rows {
-                            tr { @for column in &self.columns {
+                            tr data-key=[self.row_key.as_ref().map(|key| key(row))] { @for column in &self.columns {
                                 @let cell = (column.cell)(row);
-                                @if column.is_number { td.n { (cell) } }
-                                @else if text_length(&cell) > UNWRAPPED_CHARS_MAX { td.long { (cell) } }
-                                @else { td { (cell) } }
+                                // A narrow window shows the label above the cell.
+                                @if column.is_number { td data-label=(column.title) class="n" { (cell) } }
+                                @else if text_length(&cell) > UNWRAPPED_CHARS_MAX { td data-label=(column.title) class="long" { (cell) } }
+                                @else { td data-label=(column.title) { (cell) } }
                             } }
                         }
                     }
                 }
             }
+            @if is_partly_sorted { p.faint { "Only the rows of this page are sorted by this column." } }
             (selection.pager(query))
         }
     }
@@ -179,7 +192,8 @@ fn requested_sort(query: &Query) -> (&str, bool) {
 impl<T> Selection<T> {
     /// Converts the rows and keeps the page.
     pub(crate) fn map<U>(self, known: impl FnMut(T) -> U) -> Selection<U> {
-        Selection { rows: self.rows.into_iter().map(known).collect(), page: self.page, total: self.total }
+        let Selection { rows, page, total, is_sorted } = self;
+        Selection { rows: rows.into_iter().map(known).collect(), page, total, is_sorted }
     }
 
     /// Links to the pages before and after this one, if there are any.
@@ -211,7 +225,7 @@ mod tests {
     #[test]
     fn rows_are_sorted_and_cut_into_pages() {
         let first = page("/console?sort=-value", 120);
-        assert!(first.contains("<td class=\"n\">119</td>") && !first.contains(">69<"), "{first}");
+        assert!(first.contains(">119</td>") && !first.contains(">69<"), "{first}");
         assert!(first.contains("aria-sort=\"descending\"") && first.contains("1–50 of 120"), "{first}");
         assert!(first.contains("href=\"/console?sort=-value&amp;page=2\""), "{first}");
         let last = page("/console?page=99", 120);

@@ -18,13 +18,15 @@ const TAPS_MAX: usize = 8;
 pub(crate) const CALLS_MAX: usize = 50;
 /// A tap ends if its page is not rendered for this long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Number of paused pages whose calls are kept.
+const PAUSED_MAX: usize = 32;
 
 /// The calls that a tap has collected.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TappedCalls {
     /// Newest first.
     pub(crate) latest: VecDeque<CallSummary>,
-    /// Number of calls since the tap started, including those that the nodes dropped.
+    /// Number of attempts since the tap started, including those that the nodes dropped.
     pub(crate) total: u64,
     pub(crate) missing_nodes: Vec<MissingNode>,
 }
@@ -50,14 +52,30 @@ struct TapKey {
     errors_only: bool,
 }
 
+impl TapKey {
+    /// Two tokens of one principal can have different roles, so the check at the tap's start is not enough.
+    async fn authorized(backend: &dyn Backend, filter: &TapServiceRequest) -> Result<TapKey, PageError> {
+        backend.check_tap(&filter.namespace, &filter.service).await?;
+        let principal = if let Viewer::SignedIn(name) = backend.viewer() { Some(name) } else { None };
+        let TapServiceRequest { namespace, service, method, errors_only } = filter.clone();
+        Ok(TapKey { principal, namespace, service, method, errors_only })
+    }
+}
+
 struct OpenTap {
     calls: TappedCalls,
+    /// The calls as they were last rendered, which are those that a pause keeps.
+    shown: TappedCalls,
     viewed: Instant,
 }
 
 /// The taps of a console. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct OpenTaps(Arc<Mutex<BTreeMap<TapKey, OpenTap>>>);
+pub(crate) struct OpenTaps {
+    open: Arc<Mutex<BTreeMap<TapKey, OpenTap>>>,
+    /// The calls of paused pages, each with the ID of its pause, oldest first.
+    paused: Arc<Mutex<VecDeque<(TapKey, String, TappedCalls)>>>,
+}
 
 /// Removes a tap's entry when dropped, also if the request that starts the tap is cancelled.
 struct TapEntry {
@@ -67,7 +85,7 @@ struct TapEntry {
 
 impl Drop for TapEntry {
     fn drop(&mut self) {
-        self.taps.0.lock().remove(&self.key);
+        self.taps.open.lock().remove(&self.key);
     }
 }
 
@@ -81,15 +99,12 @@ impl OpenTaps {
         backend: &dyn Backend,
         filter: TapServiceRequest,
     ) -> Result<TappedCalls, PageError> {
-        // Two tokens of one principal can have different roles, so the check at the tap's start is not enough.
-        backend.check_tap(&filter.namespace, &filter.service)?;
-        let principal = if let Viewer::SignedIn(name) = backend.viewer() { Some(name) } else { None };
-        let TapServiceRequest { namespace, service, method, errors_only } = filter.clone();
-        let key = TapKey { principal, namespace, service, method, errors_only };
+        let key = TapKey::authorized(backend, &filter).await?;
         {
-            let mut taps = self.0.lock();
+            let mut taps = self.open.lock();
             if let Some(tap) = taps.get_mut(&key) {
                 tap.viewed = Instant::now();
+                tap.shown = tap.calls.clone();
                 return Ok(tap.calls.clone());
             }
             if taps.len() >= TAPS_MAX {
@@ -97,7 +112,8 @@ impl OpenTaps {
                     format!("This console has {TAPS_MAX} open taps, which is the maximum. Close one and wait");
                 return Err(PageError::new(StatusCode::SERVICE_UNAVAILABLE, message));
             }
-            taps.insert(key.clone(), OpenTap { calls: TappedCalls::default(), viewed: Instant::now() });
+            let calls = TappedCalls::default();
+            taps.insert(key.clone(), OpenTap { shown: calls.clone(), calls, viewed: Instant::now() });
         }
 
         let entry = TapEntry { taps: self.clone(), key };
@@ -105,16 +121,42 @@ impl OpenTaps {
         backend.spawn(Box::pin(entry.collect(batches)));
         Ok(TappedCalls::default())
     }
+
+    /// Returns the calls that were shown when the pause with this ID began.
+    ///
+    /// # Errors
+    /// The viewer may not tap the service, or the calls are no longer kept.
+    pub(crate) async fn view_paused(
+        &self,
+        backend: &dyn Backend,
+        filter: &TapServiceRequest,
+        id: &str,
+    ) -> Result<TappedCalls, PageError> {
+        let key = TapKey::authorized(backend, filter).await?;
+        let mut paused = self.paused.lock();
+        if let Some((.., calls)) = paused.iter().find(|(known, known_id, _)| *known == key && known_id == id) {
+            return Ok(calls.clone());
+        }
+
+        let gone =
+            || PageError::new(StatusCode::GONE, "The calls of this pause are no longer kept. Select Show to tap again");
+        let calls = self.open.lock().get(&key).ok_or_else(gone)?.shown.clone();
+        if paused.len() == PAUSED_MAX {
+            paused.pop_front();
+        }
+        paused.push_back((key, id.to_owned(), calls.clone()));
+        Ok(calls)
+    }
 }
 
 impl TapEntry {
     /// Runs until the tap fails or is idle. After a failure, the next rendering starts another tap or reports why it cannot.
     async fn collect(self, mut batches: TapStream) {
-        let deadline = || self.taps.0.lock().get(&self.key).map(|tap| tap.viewed + IDLE_TIMEOUT);
+        let deadline = || self.taps.open.lock().get(&self.key).map(|tap| tap.viewed + IDLE_TIMEOUT);
         while let Some(until) = deadline().filter(|until| *until > Instant::now()) {
             match timeout_at(until, batches.next()).await {
                 Ok(Some(Ok(batch))) => {
-                    if let Some(tap) = self.taps.0.lock().get_mut(&self.key) {
+                    if let Some(tap) = self.taps.open.lock().get_mut(&self.key) {
                         tap.calls.add(batch);
                     }
                 }

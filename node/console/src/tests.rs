@@ -17,8 +17,8 @@ const PAGES: [(&str, &str); 38] = [
     ("", "The disk of weft-3 is full"),
     ("", "7.0 GiB"),
     ("/topics", "payments"),
-    ("/topics/orders", "customer-1199"),
-    ("/topics/orders/events", "customer-1199"),
+    ("/topics/orders", "customer-1250"),
+    ("/topics/orders/events", "The newest 50 of 4\u{202f}902 events"),
     ("/topics/orders/events?partition=2&offset=1201", "customer-1201"),
     ("/topics/orders/events?since=2026-12-20T08:00", "customer-1199"),
     ("/groups", "billing"),
@@ -44,12 +44,12 @@ const PAGES: [(&str, &str); 38] = [
     ("/map", "<svg class=\"map\""),
     ("/map", "<title>source /shop</title>"),
     ("/topics/orders/events?format=xml", "&lt;data&gt;tea"),
-    ("/topics/orders/events?format=xml", "/events/1/1199?format=xml"),
+    ("/topics/orders/events?format=xml", "/events/3/1250?format=xml"),
     ("/topics/orders/events/1/1201?format=xml", "&lt;data&gt;tea"),
     ("/topics/orders/events/1/1201", "espresso"),
     ("/topics/orders/events/1/1201", "/console/why?about=orders%2F1%2F1201"),
     ("/topics/orders/events/1/1202", "&quot;order&quot;: 18"),
-    ("/why", "Subject"),
+    ("/why?about=node+n1", "node:n1 is owned"),
     ("/why?about=orders/3", "did not respond (shard 3, epoch 8)"),
     ("/topics/orders", "/console/why?about=orders%2F3"),
 ];
@@ -68,10 +68,21 @@ async fn send(fake: &Arc<FakeBackend>, request: http::request::Builder, form: &s
     if !fake.is_empty {
         fake::incident::record(&console);
     }
+    send_to(&console, request, form).await
+}
+
+async fn send_to(console: &Console, request: http::request::Builder, form: &str) -> TestResponse {
     let request = request.header("host", "127.0.0.1:7403").body(Full::new(Bytes::from(form.to_owned()))).unwrap();
     let (parts, body) = console.respond(request, FROM, CancellationToken::new()).await.into_parts();
     let body = String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap();
-    TestResponse { status: parts.status, headers: parts.headers, body }
+    TestResponse { status: parts.status, headers: parts.headers, body: without_labels(&body) }
+}
+
+/// Removes the labels of table cells, so that a test can match a row by its values.
+fn without_labels(html: &str) -> String {
+    let mut parts = html.split(" data-label=\"");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |html, part| html + part.split_once('"').unwrap().1)
 }
 
 async fn get(fake: &Arc<FakeBackend>, path: &str) -> TestResponse {
@@ -94,6 +105,8 @@ async fn every_page_renders_its_data_with_security_headers() {
         assert_eq!(got.status, StatusCode::OK, "{path}: {}", got.body);
         assert!(got.body.contains(word), "{path} has no {word:?}: {}", got.body);
         assert_eq!(got.body.matches("<h1>").count(), 1, "{path}");
+        assert_eq!(got.body.matches("method=\"post\"").count(), got.body.matches("name=\"once\"").count(), "{path}");
+        assert!(got.body.contains("Namespace <strong>default<") && got.body.contains(">eu</a>"), "{path}");
         assert!(got.body.len() < 100 << 10, "{path} has {} bytes", got.body.len());
         assert!(!got.body.contains("<script>") && !got.body.contains("style=\""), "{path}: {}", got.body);
         assert_eq!(got.headers[header::X_CONTENT_TYPE_OPTIONS], "nosniff", "{path}");
@@ -119,7 +132,7 @@ async fn empty_pages_suggest_next_command() {
         ("/map", "weft-caller"),
         ("/flow", "weft subscribe orders --group billing"),
         ("/flow/orders/billing", "No measurements"),
-        ("/topics/orders/events", "No events at or after"),
+        ("/topics/orders/events", "No events."),
         ("", "healthy"),
     ] {
         let got = get(&fake_cluster(true), path).await;
@@ -210,19 +223,25 @@ async fn forms_apply_change_and_redirect() {
 #[tokio::test]
 async fn parked_events_are_retried_or_dropped() {
     let listed = get(&fake_cluster(false), "/groups/orders/billing").await.body;
-    assert!(listed.contains("value=\"3/1001/0/1\"") && listed.contains("value=\"3/1002/0/2\""), "{listed}");
+    assert!(
+        listed.contains("value=\"0/1\"") && listed.contains("/orders.billing.parked/events/0/2\">3/1002<"),
+        "{listed}"
+    );
     for (action, changes) in [
         ("retry", &["retry_parked orders billing 0/1 0/2"][..]),
         ("drop", &["skip orders.billing.parked billing 0/1 0/2"][..]),
     ] {
         let fake = fake_cluster(false);
-        let form = format!("event=3/1001/0/1&event=3%2F1002%2F0%2F2&do={action}");
+        let form = format!("event=0/1&event=0%2F2&do={action}");
+        let asked = post(&fake, "/groups/orders/billing/parked", &form).await.body;
+        assert!(asked.contains("2 events of group billing?") && fake.changes.lock().is_empty(), "{asked}");
+        let form = form + "&confirmed=yes";
         let got = post(&fake, "/groups/orders/billing/parked", &form).await;
-        let next = format!("/console/groups/orders/billing?settled=2&as={action}");
+        let next = format!("/console/groups/orders/billing?by=parked-{action}&affected=2&unaffected=0");
         assert_eq!(got.headers[header::LOCATION], next, "{action}: {}", got.body);
         assert_eq!(*fake.changes.lock(), changes, "{action}");
     }
-    for wrong in ["do=retry", "event=1/2&do=drop"] {
+    for wrong in ["do=retry", "event=1&do=drop"] {
         let fake = fake_cluster(false);
         assert_eq!(
             post(&fake, "/groups/orders/billing/parked", wrong).await.status,
@@ -281,6 +300,12 @@ async fn rejects_cross_site_posts() {
 }
 
 #[tokio::test]
+async fn a_foreign_host_learns_no_namespace() {
+    let got = send(&fake_cluster(false), Request::get("/console").header("host", "other.example"), "").await;
+    assert!(got.status == StatusCode::MISDIRECTED_REQUEST && !got.body.contains(">eu<"), "{}", got.body);
+}
+
+#[tokio::test]
 async fn sign_in_grants_permissions_of_token() {
     let mut fake = FakeBackend::new(false);
     fake.visitor = Viewer::Anonymous;
@@ -306,13 +331,13 @@ async fn sign_in_grants_permissions_of_token() {
         (entered.status, &entered.headers[header::LOCATION]),
         (StatusCode::SEE_OTHER, &"/console/topics".parse().unwrap())
     );
-    let cookie = format!("weft-token={TOKEN}; Path=/console; HttpOnly; SameSite=Strict");
+    let cookie = format!("weft-token-7403={TOKEN}; Path=/console; HttpOnly; SameSite=Strict");
     assert_eq!(entered.headers[header::SET_COOKIE], cookie);
     let within_tls = Request::post("/console/sign-in").header("origin", "https://127.0.0.1:7403");
     assert_eq!(send(&fake, within_tls, &form).await.headers[header::SET_COOKIE], format!("{cookie}; Secure"));
     assert_eq!(send(&fake, Request::post("/console/sign-in"), &form).await.status, StatusCode::FORBIDDEN);
 
-    let with = |token: &str| Request::get("/console/topics").header("cookie", format!("a=b; weft-token={token}"));
+    let with = |token: &str| Request::get("/console/topics").header("cookie", format!("a=b; weft-token-7403={token}"));
     let seen = send(&fake, with(TOKEN), "").await;
     assert!(
         seen.body.contains("payments") && seen.body.contains("alice") && seen.body.contains("Sign out"),
@@ -323,7 +348,7 @@ async fn sign_in_grants_permissions_of_token() {
     assert!(over.status == StatusCode::UNAUTHORIZED && over.body.contains("the token is not known"), "{}", over.body);
     let left = post(&fake, "/sign-out", "").await;
     assert!(
-        left.headers[header::SET_COOKIE].to_str().unwrap().starts_with("weft-token=; ")
+        left.headers[header::SET_COOKIE].to_str().unwrap().starts_with("weft-token-7403=; ")
             && left.status == StatusCode::SEE_OTHER
     );
     assert_eq!(post(&fake, "/topics/orders/publish", "data=x").await.status, StatusCode::UNAUTHORIZED);
@@ -373,5 +398,5 @@ async fn live_updates_require_authorization() {
     let request = Request::get("/console/topics").header("accept", "text/event-stream").header("host", "127.0.0.1");
     let request = request.body(Full::<Bytes>::default()).unwrap();
     let response = Console::new(Arc::new(fake), Vec::new()).respond(request, FROM, CancellationToken::new()).await;
-    assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "event: reload\ndata:\n\n");
 }

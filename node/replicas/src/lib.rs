@@ -61,7 +61,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::{error, not_owner};
 use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup, ShardId};
 use weft_cluster_registry::operate::Leader;
-use weft_cluster_registry::view::Member;
+use weft_cluster_registry::view::{ClusterView, Member};
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;
@@ -192,20 +192,17 @@ impl ReplicaManager {
         self.context.decisions.local_matches(query, self.context.me)
     }
 
-    /// Builds an explanation from the recorded decisions of all nodes.
+    /// Builds an explanation from `view` and the recorded decisions of all nodes.
     ///
     /// # Errors
     ///
     /// The errors of `decisions::explain`.
     pub fn explain<'a>(
         &'a self,
+        view: &'a ClusterView,
         request: &'a v1::ListDecisionsRequest,
     ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>> {
-        Box::pin(async move {
-            let Context { decisions, links, registry, .. } = &*self.context;
-            let view = registry.view().borrow().clone();
-            decisions::explain(decisions, links, &view, request).await
-        })
+        Box::pin(decisions::explain(&self.context.decisions, &self.context.links, view, request))
     }
 
     /// Returns the reason if this node has not confirmed that it is in the intended cluster, or receives no updates from it.

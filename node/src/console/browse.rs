@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
+use weft_broker::sessions::SessionManager;
 use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, QualifiedName, SubscriptionOpener, decode_event};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::names::namespace_or_default;
@@ -31,13 +32,17 @@ pub(super) async fn browse(
     caller: Caller,
     browse: BrowseRequest<'_>,
 ) -> Result<Vec<StoredEvent>, Error> {
+    // An observer without offsets would read all partitions.
+    if matches!(&browse.from, BrowseStart::Offsets(offsets) if offsets.is_empty()) {
+        return Ok(Vec::new());
+    }
     let BrowseRequest { namespace, topic, each, .. } = browse;
     let mut found = BTreeMap::new();
     let read = read(&opener, caller, open(browse), each, Instant::now() + TIMEOUT, &mut found).await;
     if found.is_empty() {
         read?;
     }
-    Ok(with_json(&opener, namespace, topic, found.into_values().collect()))
+    Ok(with_json(&opener.sessions, namespace, topic, found.into_values().collect()))
 }
 
 /// The error for owners that did not respond within `timeout`.
@@ -47,13 +52,13 @@ pub(super) fn no_response(timeout: Duration) -> Error {
 
 /// Adds a JSON rendering to the events whose data is in a binary format.
 pub(super) fn with_json(
-    opener: &SubscriptionOpener,
+    sessions: &SessionManager,
     namespace: &str,
     topic: &str,
     events: Vec<StoredEvent>,
 ) -> Vec<StoredEvent> {
     let topic = QualifiedName { namespace: namespace_or_default(namespace).to_owned(), name: topic.to_owned() };
-    let schema = opener.sessions.schema_by_name(&topic);
+    let schema = sessions.schema_by_name(&topic);
     let readable = |stored: StoredEvent| {
         let mut typed = stored.event.clone();
         schema.iter().for_each(|schema| schema.fill_content_type(&mut typed));
@@ -84,7 +89,6 @@ fn open(browse: BrowseRequest<'_>) -> SubscribeOpen {
     };
     match browse.from {
         BrowseStart::Last(events) => SubscribeOpen { start: StartAt::Last.into(), offset: events, ..open },
-        BrowseStart::Time(time_ms) => SubscribeOpen { start: StartAt::Time.into(), time_ms, ..open },
         BrowseStart::Offsets(offsets) => {
             let offsets = offsets.into_iter().collect();
             SubscribeOpen { start: StartAt::Offset.into(), offsets, all_partitions: Some(false), ..open }

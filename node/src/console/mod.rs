@@ -1,6 +1,8 @@
 //! The backend of the web console. The pages are in `weft-console`.
 
+mod access;
 mod browse;
+mod delayed;
 mod methods;
 mod sample;
 mod scan;
@@ -13,24 +15,25 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
-use http::{Request, Response};
+use futures::future::try_join_all;
+use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use tower::ServiceExt;
 use weft_api::error;
 use weft_api::reflection::{DescriptorCache, GrpcChannel};
-use weft_auth::Authenticator;
+use weft_auth::{AuditLog, Authenticator};
 use weft_broker::forward::Forwarder;
 use weft_broker::sessions::SessionManager;
-use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
+use weft_broker::sessions::polled::QualifiedName;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::history;
-use weft_cluster_registry::access::{MetadataScope, may_see_namespace};
-use weft_cluster_registry::operate;
+use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
+use weft_cluster_registry::access::{MetadataScope, Resource, may_see_namespace};
 use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
 use weft_cluster_routing::ownership;
 use weft_console::{
-    Backend, BackendFuture, BrowseRequest, CallSummary, JsonBody, MethodInfo, SAMPLE_INTERVAL, Sample, ScanRequest,
-    ScanResult, StoredEvent, TapStream, TopicTotals, Viewer,
+    Action, Backend, BackendFuture, BrowseRequest, CallSummary, DelayedEvents, EventPredicate, GroupSeek, JsonBody,
+    MethodInfo, SAMPLE_INTERVAL, Sample, ScanRequest, ScanResult, StoredEvent, TapStream, TopicTotals, Viewer,
 };
 use weft_control::metadata::cluster::ClusterAdmin;
 use weft_control::metadata::handlers::HandlerAdmin;
@@ -42,12 +45,16 @@ use weft_control::metadata::traffic::TrafficAdmin;
 use weft_durable::DurableCalls;
 use weft_formats::convert::Accept;
 use weft_host::{BoxFuture, Host, Tasks};
-use weft_proto::v1::{self, Error, ErrorCode, Event, publish_result};
+use weft_proto::v1::{self, Error, ErrorCode, Event, Settlement, publish_result};
 use weft_replicas::ReplicaManager;
 use weft_telemetry::MetricsRegistry;
 
+use access::{group_object, object};
+
 /// How long a page waits for the list of Kafka groups. Pages about other things must load while a coordinator is down.
 const KAFKA_GROUPS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long partition leaders may take to find the offset of a time.
+const OFFSETS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The components that the console reads and changes. Cheap to clone.
 #[derive(Clone)]
@@ -55,6 +62,7 @@ pub(crate) struct ConsoleBackend {
     /// The viewer, who is anonymous until they sign in.
     pub(crate) caller: Caller,
     pub(crate) access: Authenticator,
+    pub(crate) audit: AuditLog,
     pub(crate) host: Arc<dyn Host>,
     /// The client workers, so that many viewers cannot delay Raft or links.
     pub(crate) tasks: Tasks,
@@ -100,8 +108,24 @@ impl Backend for ConsoleBackend {
         may_see_namespace(&self.cluster.current_view(), &self.caller, namespace)
     }
 
+    fn namespaces(&self) -> Vec<String> {
+        self.visible_namespaces()
+    }
+
+    fn may(&self, namespace: &str, action: Action<'_>) -> bool {
+        self.permits(namespace, action)
+    }
+
     fn spawn(&self, work: BoxFuture<'static, ()>) {
-        self.tasks.spawn("console page", work);
+        self.tasks.spawn("console page", AuditLog::muted(work));
+    }
+
+    fn random_id(&self) -> u64 {
+        self.host.random_id()
+    }
+
+    fn has_majority(&self) -> bool {
+        self.cluster.current_view().settled()
     }
 
     fn now_ms(&self) -> i64 {
@@ -113,7 +137,7 @@ impl Backend for ConsoleBackend {
     }
 
     fn members(&self) -> Vec<v1::Member> {
-        operate::members(&self.cluster.current_view())
+        self.cluster.current_members()
     }
 
     fn free_bytes(&self) -> BoxFuture<'_, BTreeMap<u64, u64>> {
@@ -178,17 +202,39 @@ impl Backend for ConsoleBackend {
 
     fn topic<'a>(&'a self, namespace: &'a str, topic: &'a str) -> BackendFuture<'a, v1::TopicDescription> {
         let request = v1::DescribeTopicRequest { name: topic.to_owned(), namespace: namespace.to_owned() };
-        Box::pin(async { self.topics.describe(&self.caller, request).await })
+        Box::pin(async {
+            let mut described = self.topics.describe(&self.caller, request).await?;
+            let view = self.cluster.current_view();
+            let lists = sample::dead_letter_lists(&view.registry);
+            let id = described.topic.as_ref().map_or(0, |topic| topic.id);
+            described.groups.retain(|group| !lists.contains_key(&(id, &*group.name)));
+            // The console's own observers have no address.
+            described.observers.retain(|it| it.subscriber.as_ref().is_none_or(|it| !it.address.is_empty()));
+            Ok(described)
+        })
+    }
+
+    fn offsets_at<'a>(&'a self, topic: &'a v1::Topic, time_ms: i64) -> BoxFuture<'a, BTreeMap<u32, u64>> {
+        let partitions: Vec<_> =
+            (0..topic.partitions).map(|index| PartitionId { topic: TopicId(topic.id), index }).collect();
+        Box::pin(async move {
+            let stats = self.forward.stats(&self.caller, &partitions, Some(Millis(time_ms)), OFFSETS_TIMEOUT).await;
+            stats.iter().map(|stat| (stat.partition, stat.since_offset)).collect()
+        })
     }
 
     fn browse<'a>(&'a self, browse: BrowseRequest<'a>) -> BackendFuture<'a, Vec<StoredEvent>> {
-        let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
-        Box::pin(browse::browse(opener, self.caller.clone(), browse))
+        Box::pin(async {
+            let (opener, caller) = self.reader(browse.namespace, browse.topic)?;
+            browse::browse(opener, caller, browse).await
+        })
     }
 
     fn scan<'a>(&'a self, scan: ScanRequest<'a>) -> BackendFuture<'a, ScanResult> {
-        let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
-        Box::pin(scan::scan(opener, self.caller.clone(), scan))
+        Box::pin(async {
+            let (opener, caller) = self.reader(scan.namespace, scan.topic)?;
+            scan::scan(opener, caller, scan).await
+        })
     }
 
     fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event {
@@ -203,7 +249,7 @@ impl Backend for ConsoleBackend {
             events: vec![event],
             ..v1::PublishRequest::default()
         };
-        Box::pin(async {
+        self.audited("publish", Resource::Topic(namespace, topic).to_string(), async {
             let published = self.sessions.publish(self.caller.clone(), request, None).await?;
             match published.results.into_iter().next().and_then(|result| result.result) {
                 Some(publish_result::Result::Receipt(receipt)) => Ok(receipt),
@@ -216,7 +262,20 @@ impl Backend for ConsoleBackend {
     fn groups<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Group>> {
         let request =
             v1::ListGroupsRequest { namespace: namespace.to_owned(), topic: String::new(), ..Default::default() };
-        Box::pin(self.topics.groups(&self.caller, request))
+        Box::pin(async move {
+            let mut groups = self.topics.groups(&self.caller, request).await?;
+            let view = self.cluster.current_view();
+            let lists = sample::dead_letter_lists(&view.registry);
+            let topic_id = |group: &v1::Group| view.registry.topic(namespace, &group.topic).map_or(0, |topic| topic.id);
+            groups.retain(|group| !lists.contains_key(&(topic_id(group), &*group.name)));
+            Ok(groups)
+        })
+    }
+
+    fn dead_letter_source(&self, namespace: &str, topic: &str, group: &str) -> Option<String> {
+        let view = self.cluster.current_view();
+        let id = view.registry.topic(namespace, topic)?.id;
+        sample::dead_letter_lists(&view.registry).get(&(id, group)).map(|source| (*source).to_owned())
     }
 
     fn group<'a>(
@@ -256,12 +315,23 @@ impl Backend for ConsoleBackend {
         self.kafka_groups.may_list(&self.caller, namespace, topics)
     }
 
-    fn seek_kafka_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, usize> {
-        self.kafka_groups.seek(&self.caller, seek)
+    fn seek_kafka_group<'a>(&'a self, seek: GroupSeek<'a>) -> BackendFuture<'a, ()> {
+        let offsets = seek.offsets.iter().map(|(partition, offset)| v1::KafkaGroupOffset {
+            topic: seek.topic.to_owned(),
+            partition: *partition,
+            offset: i64::try_from(*offset).unwrap_or(i64::MAX),
+            ..v1::KafkaGroupOffset::default()
+        });
+        let offsets = offsets.collect();
+        self.audited("reset Kafka group", group_object(seek.namespace, seek.topic, seek.group), async move {
+            self.kafka_groups.set_offsets(&self.caller, KafkaGroupId::new(seek.namespace, seek.group)?, offsets).await
+        })
     }
 
     fn delete_kafka_group<'a>(&'a self, namespace: &'a str, group: &'a str) -> BackendFuture<'a, ()> {
-        Box::pin(async { self.kafka_groups.delete(&self.caller, KafkaGroupId::new(namespace, group)?).await })
+        self.audited("delete Kafka group", object("Kafka group", namespace, group), async {
+            self.kafka_groups.delete(&self.caller, KafkaGroupId::new(namespace, group)?).await
+        })
     }
 
     fn flow(&self, which: v1::DescribeFlowRequest) -> BackendFuture<'_, Vec<v1::GroupFlow>> {
@@ -269,11 +339,25 @@ impl Backend for ConsoleBackend {
     }
 
     fn configure_group(&self, change: v1::ConfigureGroupRequest) -> BackendFuture<'_, ()> {
-        Box::pin(async { self.topics.configure_group(&self.caller, change).await.map(drop) })
+        let is_pause = change.settings.as_ref().is_some_and(v1::GroupSettings::paused);
+        let action = if is_pause { "pause group" } else { "resume group" };
+        let on = group_object(&change.namespace, &change.topic, &change.group);
+        self.audited(action, on, async { self.topics.configure_group(&self.caller, change).await.map(drop) })
     }
 
-    fn seek_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, Vec<v1::GroupPosition>> {
-        Box::pin(self.topics.seek_group(&self.caller, seek))
+    fn seek_group<'a>(&'a self, seek: GroupSeek<'a>) -> BackendFuture<'a, ()> {
+        let requests = seek.offsets.iter().map(move |(partition, offset)| v1::SeekGroupRequest {
+            topic: seek.topic.to_owned(),
+            namespace: seek.namespace.to_owned(),
+            group: seek.group.to_owned(),
+            partition: Some(*partition),
+            to: v1::StartAt::Offset.into(),
+            offset: *offset,
+            time_ms: 0,
+        });
+        let seeks: Vec<_> = requests.map(|request| self.topics.seek_group(&self.caller, request)).collect();
+        let on = group_object(seek.namespace, seek.topic, seek.group);
+        self.audited("seek group", on, async { try_join_all(seeks).await.map(drop) })
     }
 
     fn pending_events(
@@ -283,11 +367,12 @@ impl Backend for ConsoleBackend {
         self.topics.pending_events(&self.caller, request)
     }
 
-    fn delayed_events(
-        &self,
+    fn delayed_events<'a>(
+        &'a self,
         request: v1::ListDelayedEventsRequest,
-    ) -> BackendFuture<'_, v1::ListDelayedEventsResponse> {
-        self.schedules.list_delayed(&self.caller, request)
+        predicate: EventPredicate<'a>,
+    ) -> BackendFuture<'a, DelayedEvents> {
+        Box::pin(self.find_delayed(request, predicate))
     }
 
     fn waiting_call<'a>(
@@ -300,7 +385,13 @@ impl Backend for ConsoleBackend {
     }
 
     fn settle(&self, settle: v1::SettleEventsRequest) -> BackendFuture<'_, u64> {
-        Box::pin(async { self.topics.settle(&self.caller, settle).await })
+        let action = match settle.settlement() {
+            Settlement::Skip => "skip events",
+            Settlement::Park => "dead-letter events",
+            _ => "retry events",
+        };
+        let on = group_object(&settle.namespace, &settle.topic, &settle.group);
+        self.audited(action, on, self.topics.settle(&self.caller, settle))
     }
 
     fn services<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Service>> {
@@ -315,12 +406,12 @@ impl Backend for ConsoleBackend {
         Box::pin(async move { self.traffic.report(&self.caller, &request).await })
     }
 
-    fn check_tap(&self, namespace: &str, service: &str) -> Result<(), Error> {
-        self.traffic.check_tap(&self.caller, namespace, service)
+    fn check_tap<'a>(&'a self, namespace: &'a str, service: &'a str) -> BackendFuture<'a, ()> {
+        Box::pin(AuditLog::unmuted(async { self.traffic.check_tap(&self.caller, namespace, service) }))
     }
 
     fn tap(&self, filter: v1::TapServiceRequest) -> BackendFuture<'_, TapStream> {
-        self.traffic.tap(self.caller.clone(), filter)
+        Box::pin(AuditLog::unmuted(self.traffic.tap(self.caller.clone(), filter)))
     }
 
     fn slots(&self, namespace: &str, service: &str) -> Option<v1::DescribeSlotsResponse> {
@@ -338,13 +429,22 @@ impl Backend for ConsoleBackend {
         Box::pin(methods::methods(self.descriptors.clone(), &self.caller, grpc, namespace, grpc_service))
     }
 
-    fn call(&self, mut request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<JsonBody>> {
+    fn call<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+        mut request: Request<Full<Bytes>>,
+    ) -> BoxFuture<'a, Response<JsonBody>> {
         request.extensions_mut().insert(self.caller.clone());
         let responding = self.json.clone().oneshot(request.map(Body::new));
-        Box::pin(async move {
+        Box::pin(AuditLog::unmuted(async move {
             let Ok(response) = responding.await;
+            // The mesh audits a denial.
+            if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                self.audit.record(&self.caller, "call", || Resource::Service(namespace, service).to_string(), None);
+            }
             response.map(|body| -> JsonBody { body.map_err(Into::into).boxed_unsync() })
-        })
+        }))
     }
 
     fn schedules<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Schedule>> {
@@ -356,11 +456,14 @@ impl Backend for ConsoleBackend {
     }
 
     fn pause_schedule(&self, pause: v1::PauseScheduleRequest) -> BackendFuture<'_, ()> {
-        Box::pin(async { self.schedules.pause(&self.caller, pause).await.map(drop) })
+        let action = if pause.paused { "pause schedule" } else { "resume schedule" };
+        let on = object("schedule", &pause.namespace, &pause.name);
+        self.audited(action, on, async { self.schedules.pause(&self.caller, pause).await.map(drop) })
     }
 
     fn fire_schedule(&self, which: v1::ScheduleRequest) -> BackendFuture<'_, v1::Receipt> {
-        Box::pin(self.schedules.fire(self.caller.clone(), which))
+        let on = object("schedule", &which.namespace, &which.name);
+        self.audited("fire schedule", on, self.schedules.fire(self.caller.clone(), which))
     }
 
     fn handlers<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Handler>> {

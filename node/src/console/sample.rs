@@ -50,14 +50,8 @@ pub(super) async fn events(forward: &Forwarder, view: &ClusterView) -> Sample {
     let omits_groups = registry.groups_all().nth(groups.len()).is_some()
         || omits_listings
         || listings.iter().flatten().any(|listing| listing.topics.iter().any(is_unsampled));
-    // The group that tracks resolved dead letters has the name of their original group, and never has consumers.
-    let trackers: BTreeSet<_> = groups
-        .iter()
-        .map(|(group, topic)| (&topic.namespace, dead_letter_topic(&topic.name, group), &group.name))
-        .collect();
-    let is_consumed = |(group, topic): &&(&GroupRecord, &TopicRecord)| {
-        !trackers.contains(&(&topic.namespace, topic.name.clone(), &group.name))
-    };
+    let lists = dead_letter_lists(registry);
+    let is_consumed = |(group, topic): &&(&GroupRecord, &TopicRecord)| !lists.contains_key(&(topic.id, &*group.name));
     let sample_group = |(group, topic): &(&GroupRecord, &TopicRecord)| GroupSample {
         id: group.id,
         namespace: topic.namespace.clone(),
@@ -104,6 +98,17 @@ fn kafka_group(registry: &State, listing: KafkaGroupListing, stats: &TopicStats)
         topics,
         progress,
     })
+}
+
+/// Returns the groups whose acks track which dead letters are resolved, by topic ID and name, each with the topic that parks them.
+/// Such a group has the name of the original one, and no consumers.
+pub(super) fn dead_letter_lists(registry: &State) -> BTreeMap<(u32, &str), &str> {
+    let lists = registry.groups_all().filter_map(|group| {
+        let source = registry.topic_by_id(TopicId(group.topic))?;
+        let dead_letters = dead_letter_record(registry, group).filter(|topic| topic.id != source.id)?;
+        Some(((dead_letters.id, group.name.as_str()), source.name.as_str()))
+    });
+    lists.collect()
 }
 
 fn dead_letter_record<'a>(registry: &'a State, group: &GroupRecord) -> Option<&'a TopicRecord> {

@@ -24,7 +24,7 @@ pub(super) async fn scan(
     scan: ScanRequest<'_>,
 ) -> Result<ScanResult, Error> {
     let scanned = timeout(TIMEOUT, read(&opener, caller, &scan)).await.map_err(|_| no_response(TIMEOUT))??;
-    Ok(ScanResult { matches: with_json(&opener, scan.namespace, scan.topic, scanned.matches), ..scanned })
+    Ok(ScanResult { matches: with_json(&opener.sessions, scan.namespace, scan.topic, scanned.matches), ..scanned })
 }
 
 async fn read(opener: &SubscriptionOpener, caller: Caller, scan: &ScanRequest<'_>) -> Result<ScanResult, Error> {

@@ -32,6 +32,7 @@ use crate::config::{AccessMode, Role};
 pub(super) struct AdminApi {
     /// Authenticates callers.
     pub(super) access: Authenticator,
+    pub(super) audit: AuditLog,
     /// Manages roles and tokens.
     pub(super) access_admin: metadata::access::AccessAdmin,
     /// Set if `access.admin_token_file` is configured. Cancelled once the registry has the token.
@@ -90,6 +91,7 @@ impl AdminApi {
         export_status(context, cluster.clone());
         AdminApi {
             access,
+            audit,
             access_admin,
             admin_token_registered,
             kafka_groups: KafkaGroupAdmin::new(store.clone(), forward.clone()),

@@ -185,6 +185,7 @@ fn open_console(
     let backends = ConsoleBackend {
         caller: Caller::anonymous(),
         access: api.access.clone(),
+        audit: api.audit.clone(),
         host: host.clone(),
         tasks: tasks.for_clients(),
         metrics: metrics.clone(),

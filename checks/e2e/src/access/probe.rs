@@ -150,7 +150,8 @@ impl Probe {
         let scheme = if matches!(self.credential, Credential::Certificate(_)) { "https" } else { "http" };
         let request = Request::builder().method(method).uri(path).header("host", &self.ports.admin);
         let request = request.header("origin", format!("{scheme}://{}", self.ports.admin));
-        request.header("cookie", format!("weft-token={}", self.token().unwrap_or_default()))
+        let port = self.ports.admin.rsplit(':').next().unwrap_or_default();
+        request.header("cookie", format!("weft-token-{port}={}", self.token().unwrap_or_default()))
     }
 
     pub(super) async fn http(&self, address: &str) -> Result<Http> {

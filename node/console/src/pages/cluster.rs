@@ -140,7 +140,11 @@ fn node_state(member: &Member) -> Html {
 }
 
 fn disk(member: &Member) -> Html {
-    if member.disk_full { state(State::Bad, "full") } else { plain("ok") }
+    match member.state() {
+        _ if member.disk_full => state(State::Bad, "full"),
+        MemberState::Alive => plain("ok"),
+        _ => plain(show::UNKNOWN),
+    }
 }
 
 /// The metrics of one of this node's links.

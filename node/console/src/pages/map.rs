@@ -73,7 +73,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
             (empty("No groups, schedules or event sources yet. To have a service handle a topic's events:",
                 "weft handler bind orders billing shop.Billing/Handle"))
         } @else {
-            p { "Events flow from left to right. Publishers are schedules and the sources of each topic's latest events. Observers are not shown." }
+            p { "Events flow from left to right. Publishers are schedules and the sources of the latest events in the first " (TOPICS_MAX) " topics. Observers are not shown." }
             (events.draw("Event flow"))
         }
     };

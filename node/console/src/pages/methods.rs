@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use maud::{Html, html};
 use weft_proto::v1::Service;
 
@@ -12,7 +12,7 @@ use crate::form::Form;
 use crate::query::Query;
 use crate::show::{State, state};
 use crate::table::Table;
-use crate::{Console, MethodInfo, PageError, show};
+use crate::{Action, Console, MethodInfo, PageError, show};
 
 /// Maximum number of gRPC services, within one registered service, whose methods are listed.
 const SERVICES_MAX: usize = 10;
@@ -52,6 +52,7 @@ pub(super) async fn list(console: &Console, query: &Query, service: &Service) ->
                 .plain("response", |(_, method)| message(&method.output, method.is_server_streaming))
                 .render(query, rows))
         }
+        @if names.len() > SERVICES_MAX { p.faint { "Only the methods of the first " (SERVICES_MAX) " of " (names.len()) " gRPC services are listed." } }
         @for why in unknown {
             p { "Cannot list the methods: " (why) "." }
             pre { "weft call " (names[0]) "/METHOD --proto service.proto --json '{}'" }
@@ -69,11 +70,47 @@ pub(super) async fn page(console: &Console, query: &Query, at: MethodPath<'_>) -
     let (_, message) = show::data(method.example.as_bytes());
     let sent = query.rejected_form("call");
     let timeout = TIMEOUT_S.to_string();
-    let form = form(query, at, Some(&method), sent.get_or("message", &message), sent.get_or("timeout", &timeout));
-    Ok(framed(query, at, html! { (sent.error()) (form) }))
+    let input = CallInput {
+        message: sent.get_or("message", &message),
+        metadata: sent.get("metadata"),
+        timeout: sent.get_or("timeout", &timeout),
+    };
+    Ok(framed(query, at, html! { (sent.error()) (form(query, at, Some(&method), &input)) }))
+}
+
+/// The fields of the form.
+struct CallInput<'a> {
+    message: &'a str,
+    metadata: &'a str,
+    timeout: &'a str,
+}
+
+/// Parses one `name: value` per line.
+fn parse_metadata(text: &str) -> Result<HeaderMap, PageError> {
+    let entry = |line: &str| {
+        let (name, value) = line.split_once(':')?;
+        Some((HeaderName::try_from(name.trim()).ok()?, HeaderValue::try_from(value.trim()).ok()?))
+    };
+    let invalid = |line: &str| {
+        PageError::invalid(format!("The metadata {line:?} is not valid. Use the form weft-key: customer-7"))
+    };
+    let mut metadata = HeaderMap::new();
+    for line in text.lines().filter(|line| !line.trim().is_empty()) {
+        let (name, value) = entry(line).ok_or_else(|| invalid(line))?;
+        metadata.try_append(name, value).map_err(|_| PageError::invalid("The metadata has too many lines"))?;
+    }
+    Ok(metadata)
 }
 
 async fn find(console: &Console, query: &Query, at: MethodPath<'_>) -> Result<MethodInfo, PageError> {
+    // The request for the methods would count as a denied call.
+    let service = console.backend().service(query.namespace(), at.grpc_service).await?.service.unwrap_or_default();
+    if !console.backend().may(query.namespace(), Action::Call { service: &service.name }) {
+        return Err(PageError::new(
+            StatusCode::FORBIDDEN,
+            format!("Your roles do not allow calls to {}", service.name),
+        ));
+    }
     let result = console.inner.methods.of(console.backend(), query.namespace(), at.grpc_service).await;
     let methods = result
         .map_err(|why| PageError::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot load the method: {why}")))?;
@@ -92,12 +129,15 @@ pub(super) async fn call(console: &Console, query: &Query, at: MethodPath<'_>, s
     let message = sent.get("message").replace("\r\n", "\n");
     let namespace = query.namespace();
     let timeout = Duration::from_secs(seconds);
-    let call = Call { namespace, grpc_service: at.grpc_service, method: at.method, message: &message, timeout };
+    let metadata = parse_metadata(sent.get("metadata"))?;
+    let call =
+        Call { namespace, grpc_service: at.grpc_service, method: at.method, message: &message, metadata, timeout };
     let (outcome, took) = invoke(console.backend(), &call).await;
     // The form works without the method's description.
     let method = find(console, query, at).await.ok();
+    let input = CallInput { message: &message, metadata: sent.get("metadata"), timeout: &seconds.to_string() };
     let body = html! {
-        (form(query, at, method.as_ref(), &message, &seconds.to_string()))
+        (form(query, at, method.as_ref(), &input))
         (render_outcome(&outcome, took))
     };
     Ok(framed(query, at, body))
@@ -109,7 +149,7 @@ fn framed(query: &Query, at: MethodPath<'_>, body: Html) -> Page {
     page.with_breadcrumb("Services", query.link(&["services"])).with_breadcrumb(at.service, service)
 }
 
-fn form(query: &Query, at: MethodPath<'_>, method: Option<&MethodInfo>, message: &str, seconds: &str) -> Html {
+fn form(query: &Query, at: MethodPath<'_>, method: Option<&MethodInfo>, input: &CallInput<'_>) -> Html {
     let url = query.link(&["services", at.service, "call", at.grpc_service, at.method]) + "#answer";
     html! {
         @if let Some(method) = method {
@@ -120,8 +160,10 @@ fn form(query: &Query, at: MethodPath<'_>, method: Option<&MethodInfo>, message:
             }
         }
         form.grid method="post" action=(url) {
-            label.all { "Message, as JSON" textarea.tall name="message" spellcheck="false" { "\n" (message) } }
-            label { "Timeout (seconds)" input type="number" name="timeout" min="1" max=(TIMEOUT_S_MAX) required value=(seconds); }
+            (query.token.field())
+            label.all { "Message, as JSON" textarea.tall name="message" spellcheck="false" { "\n" (input.message) } }
+            label.all { "Metadata, one name: value per line" textarea name="metadata" spellcheck="false" placeholder="weft-key: customer-7" { "\n" (input.metadata) } }
+            label { "Timeout (seconds)" input type="number" name="timeout" min="1" max=(TIMEOUT_S_MAX) required value=(input.timeout); }
             div.all { button { "Call" } }
         }
         p.faint { "Remove the fields that you do not want to send. This calls a real instance, with real side effects." }
@@ -141,6 +183,6 @@ fn render_outcome(outcome: &CallOutcome, took: Duration) -> Html {
         }
         @for message in &outcome.messages { pre tabindex="0" { (message) } }
         @if outcome.messages.is_empty() && outcome.failure.is_none() { p { "The response has no messages." } }
-        @if outcome.is_truncated { p.faint { "Only the first " (show::bytes(RESPONSE_BYTES_MAX as u64)) " are shown." } }
+        @if outcome.is_truncated { p.faint { "Only the first " (show::bytes(RESPONSE_BYTES_MAX as u64)) " of the response are shown." } }
     }
 }

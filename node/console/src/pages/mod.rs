@@ -1,6 +1,7 @@
 //! Routing, the page frame, and markup that pages share.
 
 mod cluster;
+mod confirm;
 mod delayed;
 mod events;
 mod flow;
@@ -11,8 +12,8 @@ mod kafka_groups;
 mod kafka_transactions;
 mod map;
 mod methods;
+pub(crate) mod namespaces;
 mod observers;
-mod parked;
 mod problems;
 mod rejected;
 mod schedules;
@@ -25,9 +26,11 @@ use http::{Response, StatusCode};
 use maud::{DOCTYPE, Html, html};
 use weft_batch::codes::row_of;
 use weft_batch::{is_webhook, service_and_method};
+use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_proto::v1::Error;
 
 use crate::form::Form;
+use crate::once::FormToken;
 use crate::query::Query;
 use crate::show::State;
 use crate::{Body, Console, PageError, assets, html as html_response, show, sign_in};
@@ -79,6 +82,22 @@ impl Page {
         Page { live: false, ..self }
     }
 
+    pub(crate) fn is_live(&self) -> bool {
+        self.live
+    }
+
+    /// Adds the warnings that apply to every page.
+    pub(crate) fn with_warnings(self, console: &Console, query: &Query) -> Page {
+        let body = html! {
+            @if !console.backend().has_majority() {
+                p.note.error { "This node cannot reach a majority of the cluster. It shows what it last knew, and changes will fail." }
+            }
+            (namespaces::unknown_note(console, query))
+            (self.body)
+        };
+        Page { body, ..self }
+    }
+
     /// Renders the markup inside the frame, which is also the content of a live update.
     pub(crate) fn content(&self) -> Html {
         html! {
@@ -94,13 +113,15 @@ impl Page {
     pub(crate) fn response(self, console: &Console, query: &Query) -> Response<Body> {
         let segments = query.segments();
         let here = segments.first().copied().unwrap_or_default();
+        // Another site can read the rejection of its host name, so that page must not list namespaces either.
+        let is_admitted = !matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::MISDIRECTED_REQUEST);
         let markup = html! {
             (DOCTYPE)
             html lang="en" {
                 head {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
-                    title { (self.title) " · Weft" }
+                    title { (self.title) " · " (namespace_or_default(query.namespace())) " · Weft" }
                     link rel="icon" href=(assets::link("icon.svg"));
                     link rel="stylesheet" href=(assets::link("console.css"));
                     script src=(assets::link("console.js")) defer {}
@@ -113,9 +134,11 @@ impl Page {
                             @let link = if path.is_empty() { query.link(&[]) } else { query.link(&[path]) };
                             a href=(link) aria-current=[(here == path).then_some("page")] { (title) }
                         } }
-                        span #live role="status" {}
+                        span #live {}
+                        @if is_admitted { (namespaces::menu(console, query)) }
                         (sign_in::account_controls(&console.backend().viewer()))
                     } }
+                    p #stale role="alert" hidden { strong { "Not live." } " No updates arrive from the node. " span aria-live="off" {} }
                     main #content tabindex="-1" data-live[self.live] { (self.content()) }
                 }
             }
@@ -168,6 +191,8 @@ pub(crate) enum FormOutcome {
     Redirect(String),
     /// A page that has no URL of its own.
     Render(Page),
+    /// A question. Nothing has changed yet.
+    Ask(Page),
 }
 
 /// Performs a form's action. If the form could not be read or is rejected, returns its page with the error.
@@ -180,13 +205,23 @@ pub(crate) async fn submit(
     form: Result<Form, PageError>,
 ) -> Result<FormOutcome, PageError> {
     let (form, refusal) = match form {
-        Ok(form) => match change(console, query, &form).await {
+        Ok(form) => match change_once(console, query, &form).await {
             Ok(done) => return Ok(done),
             Err(refusal) => (form, refusal),
         },
         Err(refusal) => (Form::default(), refusal),
     };
     rejected::after_post(console, query, form, refusal).await.map(FormOutcome::Render)
+}
+
+async fn change_once(console: &Console, query: &Query, form: &Form) -> Result<FormOutcome, PageError> {
+    let Some(token) = FormToken::of(query, form)? else { return change(console, query, form).await };
+    console.inner.tokens.claim(token, console.backend().now_ms())?;
+    let outcome = change(console, query, form).await?;
+    if matches!(outcome, FormOutcome::Ask(_)) {
+        console.inner.tokens.release(token);
+    }
+    Ok(outcome)
 }
 
 async fn change(console: &Console, query: &Query, form: &Form) -> Result<FormOutcome, PageError> {
@@ -196,12 +231,12 @@ async fn change(console: &Console, query: &Query, form: &Form) -> Result<FormOut
             return methods::call(console, query, at, form).await.map(FormOutcome::Render);
         }
         ["topics", topic, "publish"] => topic::publish(console, query, topic, form).await,
-        ["groups", "kafka", "seek"] => kafka_groups::seek(console, query, form).await,
+        ["groups", "kafka", "seek"] => return kafka_groups::seek(console, query, form).await,
         ["groups", "kafka", "delete"] => kafka_groups::delete(console, query, form).await,
         ["groups", topic, group, "pause"] => group::pause(console, query, topic, group, form).await,
-        ["groups", topic, group, "seek"] => group::seek(console, query, topic, group, form).await,
-        ["groups", topic, group, "pending"] => group::pending::settle(console, query, topic, group, form).await,
-        ["groups", topic, group, "parked"] => parked::settle(console, query, topic, group, form).await,
+        ["groups", topic, group, "seek"] => return group::seek(console, query, topic, group, form).await,
+        ["groups", topic, group, "pending"] => return group::pending::settle(console, query, topic, group, form).await,
+        ["groups", topic, group, "parked"] => return group::parked::settle(console, query, topic, group, form).await,
         ["schedules", schedule, "pause"] => schedules::pause(console, query, schedule, form).await,
         ["schedules", schedule, "fire"] => schedules::fire(console, query, schedule).await,
         _ => Err(no_page()),
@@ -222,7 +257,7 @@ pub(crate) fn error_page(status: StatusCode, message: &str) -> Page {
     let page = Page { status, ..Page::new(status.canonical_reason().unwrap_or("Error"), body) };
     // A starting node or a shard in failover will respond soon, so keep live updates on: they then replace the error
     // with the page.
-    if status == StatusCode::SERVICE_UNAVAILABLE { page } else { page.without_updates() }
+    if status.is_server_error() { page } else { page.without_updates() }
 }
 
 impl From<Error> for PageError {
@@ -259,7 +294,7 @@ fn search(query: &Query, text: &str) -> Html {
     html! {
         form.search method="get" role="search" {
             label { (text) input type="search" name="q" value=(query.get("q")); }
-            label { "Namespace" input name="namespace" value=(query.namespace()) placeholder="default"; }
+            (namespaces::field(query))
             button.second { "Show" }
         }
     }

@@ -3,10 +3,10 @@
 use http::StatusCode;
 use maud::{Html, html};
 
-use super::{Page, SECTIONS, events, find, flow, search, why};
+use super::{Page, SECTIONS, delayed, events, find, flow, search, why};
 use crate::form::{Form, RejectedForm, error_note};
 use crate::query::Query;
-use crate::{Console, PageError};
+use crate::{Console, PageError, once};
 
 /// Returns the page that holds a form which was posted to `query`.
 ///
@@ -29,8 +29,8 @@ pub(super) async fn after_post(
     };
     let rejected = RejectedForm { name: name.to_owned(), fields: fields.clone(), message: refusal.message.clone() };
     let page = match find(console, &query.with_rejected(page, rejected)).await {
-        Ok(page) if page.status == StatusCode::OK => page,
-        // The cause of the rejection can also make the page unavailable.
+        Ok(page) if page.status == StatusCode::OK && refusal.status != StatusCode::FORBIDDEN => page,
+        // The cause of the rejection can also make the page unavailable, or hide its form.
         _ => Page::new("Request failed", html! { (error_note(&refusal.message)) (resubmit(query, &fields)) }),
     };
     // Live updates would replace the input and the error.
@@ -41,7 +41,8 @@ pub(super) async fn after_post(
 fn resubmit(query: &Query, fields: &Form) -> Html {
     html! {
         form.grid method="post" action=(query.with(&[])) {
-            @for (name, value) in fields.iter() {
+            (query.token.field())
+            @for (name, value) in fields.iter().filter(|(name, _)| *name != once::FIELD) {
                 label.all { (name) textarea name=(name) { "\n" (value) } }
             }
             div.all { button { "Try again" } }
@@ -59,6 +60,7 @@ pub(super) fn after_get(query: &Query, refusal: PageError) -> Result<Page, PageE
     let filled = |names: &[&str]| names.iter().any(|name| !query.get(name).is_empty());
     let page = match query.segments().as_slice() {
         ["topics", topic, "events"] if filled(&events::FIELDS) => events::framed(query, topic, error),
+        ["topics", topic, "delayed"] if events::is_search(query) => delayed::framed(query, topic, error),
         ["topics", _, "events", _, _] if filled(&["format"]) => {
             Page::new("Event", html! { (events::format_form(query)) (error) })
         }
@@ -71,6 +73,6 @@ pub(super) fn after_get(query: &Query, refusal: PageError) -> Result<Page, PageE
         }
         _ => return Err(refusal),
     };
-    let is_transient = refusal.status == StatusCode::SERVICE_UNAVAILABLE && !events::is_search(query);
+    let is_transient = refusal.status.is_server_error() && !events::is_search(query);
     Ok(Page { status: refusal.status, live: is_transient, ..page })
 }

@@ -7,31 +7,27 @@ use maud::{Html, html};
 use weft_cluster_base::history;
 use weft_proto::v1::{Event, GroupDescription, PartitionDescription, Retention, TopicDescription};
 
-use super::events::{event_url, events};
+use super::events::{event_url, events, newest};
 use super::groups::GroupStatus;
 use super::{Page, empty, facts, kafka_groups, observers, plain, problem_note, to, why};
-use crate::backend::{BrowseRequest, BrowseStart, StoredEvent};
+use crate::backend::StoredEvent;
 use crate::form::Form;
 use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, PageError, chart, show};
+use crate::{Action, Console, PageError, chart, show};
 
-/// Number of latest events that are read from each partition, and shown for the whole topic.
+/// Number of latest events that are shown.
 const NEWEST_MAX: usize = 10;
 
 pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result<Page, PageError> {
-    let from = BrowseStart::Last(NEWEST_MAX as u64);
-    let browse = BrowseRequest { namespace: query.namespace(), topic: name, from, each: NEWEST_MAX };
     let backend = console.backend();
-    let (described, found, kafka, transactions) = tokio::join!(
-        backend.topic(query.namespace(), name),
-        backend.browse(browse),
+    let TopicDescription { topic, partitions, groups, observers } = backend.topic(query.namespace(), name).await?;
+    let (found, kafka, transactions) = tokio::join!(
+        newest(console, query, name, &partitions, NEWEST_MAX),
         kafka_groups::section(console, query, Some(name)),
         super::kafka_transactions::section(console, query, name),
     );
-    let found = found.map_err(Into::into);
-    let TopicDescription { topic, partitions, groups, observers } = described?;
     let topic = topic.unwrap_or_default();
     let now = console.backend().now_ms();
     let silent = partitions.iter().filter(|it| it.end_offset.is_none()).count();
@@ -57,7 +53,7 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
         }
         (chart::row(&[("Events/s", chart::RATE, &points)]))
         h2 { "Latest events" }
-        (newest(query, name, found, silent > 0, now))
+        (latest(query, name, found, silent > 0, now))
         @if partitions.iter().any(|it| it.delayed() > 0) { p { (to(query, &["topics", name, "delayed"], "List the delayed events")) } }
         @if let Some(transactions) = transactions { (transactions) }
         h2 { "Partitions" }
@@ -69,21 +65,23 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
         @if let Some(kafka) = kafka { (kafka) }
         h2 { "Observers" }
         (observers::table(query, now, observers.into_iter().map(|observer| (name.to_owned(), observer)).collect()))
-        h2 #publish { "Publish a test event" }
-        (form(query, name))
+        @if backend.may(query.namespace(), Action::Publish { topic: name }) {
+            h2 #publish { "Publish a test event" }
+            (form(query, name))
+        }
     };
     Ok(Page::new(name, body).with_breadcrumb("Topics", query.link(&["topics"])))
 }
 
 /// The latest events, or why they cannot be shown. `is_incomplete` is true if an owner did not respond.
-fn newest(
+fn latest(
     query: &Query,
     topic: &str,
     found: Result<Vec<StoredEvent>, PageError>,
     is_incomplete: bool,
     now: i64,
 ) -> Html {
-    let mut found = match found {
+    let found = match found {
         Ok(found) => found,
         Err(refusal) => return html! { p { (refusal.message) "." } },
     };
@@ -92,12 +90,10 @@ fn newest(
     }
     if found.is_empty() {
         return empty(
-            "This topic is empty. Publish an event below, or run:",
+            "This topic is empty. To publish an event:",
             &format!("weft publish {topic} --data 'one espresso'"),
         );
     }
-    found.sort_by_key(|stored| std::cmp::Reverse((stored.stored_ms, stored.offset)));
-    found.truncate(NEWEST_MAX);
     html! {
         (events(query, topic, found, now))
         p { a href=(query.link(&["topics", topic, "events"])) { "Browse and search events" } }
@@ -164,6 +160,7 @@ fn form(query: &Query, topic: &str) -> Html {
     html! {
         (sent.error())
         form.grid method="post" action=(query.link(&["topics", topic, "publish"])) {
+            (query.token.field())
             label { "Key" input name="key" value=(sent.get("key")) autocomplete="off" placeholder="customer-7"; }
             label { "Type" input name="type" value=(sent.get("type")) autocomplete="off" placeholder="order.placed"; }
             label { "Content type" input name="datacontenttype" value=(sent.get("datacontenttype")) autocomplete="off" placeholder="application/json"; }

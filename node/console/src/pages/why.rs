@@ -4,20 +4,20 @@ use maud::{Html, html};
 use weft_cluster_control::decisions::subject;
 use weft_proto::v1::{Decision, ListDecisionsResponse};
 
-use super::{Page, nothing, plain};
+use super::{Page, namespaces, nothing, plain};
 use crate::query::Query;
 use crate::table::Table;
 use crate::{Console, PageError, show};
 
 /// The subjects that the form accepts.
-const EXAMPLES: &str =
-    "a partition (orders/3), an event (orders/3/17), a shard number, a service, a node, registry, or a call's trace ID";
+const EXAMPLES: &str = "a partition (orders/3), an event (orders/3/17), a shard (shard 3), a node (node n1), a service, registry, or a call's trace ID";
 
 pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageError> {
-    let about = query.get("about").trim();
-    let found = match about {
+    // As on the command line, `node n1` stands for `node:n1`.
+    let about = query.get("about").split_whitespace().collect::<Vec<_>>().join(":");
+    let found = match about.as_str() {
         "" => nothing(),
-        _ => render_decisions(console, query, console.backend().decisions(query.namespace(), about).await?),
+        _ => render_decisions(console, query, console.backend().decisions(query.namespace(), &about).await?),
     };
     Ok(framed(query, found))
 }
@@ -27,7 +27,7 @@ pub(super) fn framed(query: &Query, content: Html) -> Page {
     let body = html! {
         form.search method="get" role="search" {
             label { "Subject" input type="search" name="about" value=(query.get("about")); }
-            label { "Namespace" input name="namespace" value=(query.namespace()) placeholder="default"; }
+            (namespaces::field(query))
             button.second { "Explain" }
         }
         p.faint { "Enter " (EXAMPLES) "." }

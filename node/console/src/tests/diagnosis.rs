@@ -99,28 +99,32 @@ async fn sampled_kafka_groups_need_permission() {
 async fn a_tap_collects_calls_while_its_page_is_open() {
     let fake = fake_cluster(false);
     let console = Console::new(fake.clone(), Vec::new());
-    let view = async |method: u32| {
+    let view = async |method: &str| {
         let uri = format!("/console/services/shop.Cart/tap?method={method}").parse().unwrap();
-        console.page(&Query::new(&uri)).await.content().into_string()
+        without_labels(&console.page(&Query::new(&uri)).await.content().into_string())
     };
     let open_taps = || Arc::strong_count(&fake.taps) - 1;
-    assert!(view(0).await.contains("0 calls since"));
+    assert!(view("0").await.contains("0 attempts since"));
     for _ in 0..3 {
         tokio::time::sleep(taps::IDLE_TIMEOUT / 2).await;
-        let page = view(0).await;
-        assert!(page.contains("63 calls since") && page.contains("client-error</span></td><td>404<"), "{page}");
+        let page = view("0").await;
+        assert!(page.contains("63 attempts since") && page.contains("client-error</span></td><td>404<"), "{page}");
         assert!(page.contains("GET /10/") && !page.contains("GET /9/") && !page.contains(HOSTILE), "{page}");
         assert_eq!(open_taps(), 1);
     }
+    let paused = view("0&paused=1").await;
     for method in 1..9 {
-        assert_eq!(view(method).await.contains("which is the maximum"), method == 8);
+        assert_eq!(view(&method.to_string()).await.contains("which is the maximum"), method == 8);
     }
 
     fake.is_restricted.store(true, Ordering::Relaxed);
-    let page = view(0).await;
-    assert!(page.contains("No role allows tap") && !page.contains("GET /"), "{page}");
+    let page = view("0").await;
+    assert!(page.contains("no role that allows tap") && !page.contains("GET /"), "{page}");
     tokio::time::sleep(taps::IDLE_TIMEOUT * 2).await;
     assert_eq!(open_taps(), 0);
+
+    fake.is_restricted.store(false, Ordering::Relaxed);
+    assert!(paused.contains("GET /10/") && view("0&paused=1").await == paused, "a pause outlasts its tap");
 }
 
 #[tokio::test]
@@ -156,8 +160,8 @@ async fn search(fake: &Arc<FakeBackend>, parameters: &str) -> (Vec<String>, usiz
 #[tokio::test]
 async fn a_search_returns_each_match_once() {
     let fake = fake_cluster(false);
-    let partition = weft_cluster_base::hashing::partition_of(b"customer-7", 4);
-    assert_eq!(search(&fake, "key=customer-7").await, (vec![format!("{partition}/7")], 1));
+    let (found, pages) = search(&fake, "key=customer-7").await;
+    assert_eq!((found.len(), pages), (4, 1), "a key can be in any partition: {found:?}");
     assert_eq!(search(&fake, "key=customer-7&filter=type+%3D+other").await, (vec![], 1));
 
     let (found, pages) = search(&fake, "filter=header.tenant&since=2026-12-20T06:44:00").await;

@@ -19,8 +19,13 @@ async fn failed_events_are_listed_first_and_stay_text() {
 async fn pending_events_are_retried_parked_or_skipped() {
     for (action, settlement) in [("retry", "retry_now"), ("park", "park"), ("skip", "skip")] {
         let fake = fake_cluster(false);
-        let got = post(&fake, "/groups/orders/billing/pending", &format!("event=2/1200&event=3/7&do={action}")).await;
-        assert_eq!(got.headers[header::LOCATION], format!("/console/groups/orders/billing?affected=2&by={action}"));
+        let got =
+            post(&fake, "/groups/orders/billing/pending", &format!("event=2/1200&event=3/7&do={action}&confirmed=yes"))
+                .await;
+        assert_eq!(
+            got.headers[header::LOCATION],
+            format!("/console/groups/orders/billing?by=pending-{action}&affected=2&unaffected=0")
+        );
         assert_eq!(*fake.changes.lock(), [format!("{settlement} orders billing 2/1200 3/7")]);
     }
     for wrong in ["do=skip", "event=2/1200", "event=2/1200&do=drop", "event=2/1200&event=4294967296/1&do=skip"] {
@@ -40,12 +45,15 @@ async fn a_group_whose_event_keeps_failing_is_a_problem() {
 }
 
 #[tokio::test]
-async fn delayed_events_are_paged() {
+async fn delayed_events_are_searched_and_listed_by_due_time() {
     let fake = fake_cluster(false);
     let first = get(&fake, "/topics/orders/delayed").await.body;
     assert!(first.contains(">1/8<") && first.contains(ESCAPED) && first.contains("?from=1%2F9"), "{first}");
+    assert!(first.find(">1/8<") < first.find(">1/7<") && first.contains("reminder"), "{first}");
+    let found = get(&fake, "/topics/orders/delayed?key=customer-7").await.body;
+    assert!(found.contains("1 of 2 delayed events") && !found.contains(">1/8<"), "{found}");
     let last = get(&fake, "/topics/orders/delayed?from=1%2F9").await.body;
-    assert!(last.contains(">1/9<") && last.contains("in 10 min") && !last.contains("rel=\"next\""), "{last}");
+    assert!(last.contains(">1/9<") && last.contains("in 10 min") && !last.contains("next part"), "{last}");
 }
 
 #[tokio::test]

@@ -24,6 +24,7 @@ use weft_proto::v1::{self, ErrorCode, Permission};
 use weft_replicas::ReplicaManager;
 
 use super::member_watch::MemberWatch;
+use super::quorum::{with_working_leaders, without_minority_leaders};
 use super::topics::TopicAdmin;
 use super::traffic::TrafficAdmin;
 use super::{MetadataStore, unexpected};
@@ -53,6 +54,7 @@ pub trait ClusterBackend: Send + Sync + 'static {
     /// Returns the decisions of all nodes that match `request`.
     fn explain<'a>(
         &'a self,
+        view: &'a ClusterView,
         request: &'a v1::ListDecisionsRequest,
     ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>>;
 }
@@ -89,9 +91,10 @@ impl ClusterBackend for ReplicaManager {
 
     fn explain<'a>(
         &'a self,
+        view: &'a ClusterView,
         request: &'a v1::ListDecisionsRequest,
     ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>> {
-        Box::pin(ReplicaManager::explain(self, request))
+        Box::pin(ReplicaManager::explain(self, view, request))
     }
 }
 
@@ -136,6 +139,11 @@ impl ClusterAdmin {
     /// Returns this node's view of the cluster, even if it has not caught up.
     pub fn current_view(&self) -> Arc<ClusterView> {
         self.store.view()
+    }
+
+    /// Returns the cluster's nodes. Only shards that can accept writes count as owned.
+    pub fn current_members(&self) -> Vec<v1::Member> {
+        operate::members(&with_working_leaders(self.store.view()))
     }
 
     /// Returns the cluster's status. Its texts can name any topic or service, so they need a role in all namespaces.
@@ -242,6 +250,10 @@ impl ClusterAdmin {
             };
             self.store.check_namespace(caller, namespace)?;
 
+            let view = match query {
+                Ok(DecisionQuery::Node(_)) => with_working_leaders(view),
+                _ => without_minority_leaders(view),
+            };
             let service_states = async {
                 match (&self.traffic, query) {
                     (Some(traffic), Ok(DecisionQuery::Service { namespace, name })) => {
@@ -250,7 +262,7 @@ impl ClusterAdmin {
                     _ => Vec::new(),
                 }
             };
-            let (response, service_states) = tokio::join!(self.backend.explain(request), service_states);
+            let (response, service_states) = tokio::join!(self.backend.explain(&view, request), service_states);
             let mut response = response?;
             response.now.extend(service_states);
             if let Some(event) = EventAddress::read(&request.about) {

@@ -11,6 +11,7 @@ pub mod kafka_groups;
 pub mod kafka_transactions;
 mod member_watch;
 pub mod ownership;
+mod quorum;
 pub mod schedules;
 pub mod schemas;
 pub mod services;

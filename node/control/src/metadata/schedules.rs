@@ -2,6 +2,8 @@
 
 mod delayed;
 
+pub use delayed::WaitingEvent;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -30,6 +30,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{self, ErrorCode};
 
+use super::quorum::without_minority_leaders;
 use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
 use groups::{described_group, subscriber};
 
@@ -295,7 +296,7 @@ impl TopicAdmin {
             self.store.settled()?;
             let v1::DescribeTopicRequest { name, namespace } = request;
             checks::topic(&namespace, &name)?;
-            let view = self.store.view();
+            let view = without_minority_leaders(self.store.view());
             self.store.check_topic(caller, &namespace, &name)?;
             let registry = self.store.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
             let record = registry.topic(&namespace, &name).ok_or_else(|| unknown_topic(&namespace, &name))?;

@@ -1,21 +1,22 @@
 //! Stored events: a list from any offset or time, a search, and one event in full.
 
+mod forward;
 mod search;
 
 use http::StatusCode;
 use maud::{Html, html};
 
-use super::{Page, facts, plain, why};
+use super::{Page, facts, namespaces, plain, problem_note, why};
 use crate::backend::{BrowseRequest, BrowseStart, StoredEvent};
 use crate::form::{parse_number, parse_time};
 use crate::query::Query;
-use crate::table::{ROWS_MAX, Table};
+use crate::table::Table;
 use crate::{Console, PageError, show};
 
-pub(super) use search::is_requested as is_search;
+pub(super) use search::{Criteria, criteria_fields, is_requested as is_search, newest};
 
 /// The parameters of the list's form.
-pub(super) const FIELDS: [&str; 6] = ["key", "filter", "partition", "offset", "since", "format"];
+pub(super) const FIELDS: [&str; 7] = ["key", "filter", "partition", "offset", "since", "format", "before"];
 /// Maximum number of characters of an event's data in a list.
 const PREVIEW: usize = 120;
 /// Maximum number of bytes of an event's data on its own page.
@@ -71,7 +72,7 @@ fn previewed(console: &Console, query: &Query, topic: &str, stored: StoredEvent)
 /// Renders the last fields of a filter form: the namespace, the format selector and the submit button.
 fn choice(query: &Query) -> Html {
     html! {
-        @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
+        (namespaces::field(query))
         label { "Format" select name="format" {
             @for (value, name, _) in FORMATS { option value=(value) selected[value == query.get("format")] { (name) } }
         } }
@@ -88,8 +89,7 @@ pub(super) fn format_form(query: &Query) -> Html {
 pub(super) fn framed(query: &Query, topic: &str, content: Html) -> Page {
     let body = html! {
         form.search method="get" role="search" {
-            label { "Key" input type="search" name="key" value=(query.get("key")); }
-            label.grow { "Filter" input name="filter" value=(query.get("filter")) placeholder="type = order.placed and header.tenant = acme"; }
+            (criteria_fields(query))
             label { "Partition" input.short name="partition" inputmode="numeric" value=(query.get("partition")) placeholder="all"; }
             label { "From offset" input.short name="offset" inputmode="numeric" value=(query.get("offset")); }
             label { "Or stored since (UTC)" input type="datetime-local" name="since" step="1" value=(query.get("since")); }
@@ -101,58 +101,45 @@ pub(super) fn framed(query: &Query, topic: &str, content: Html) -> Page {
     page.with_breadcrumb("Topics", query.link(&["topics"])).with_breadcrumb(topic, query.link(&["topics", topic]))
 }
 
+/// The part of a topic that the form selects.
+#[derive(Clone, Copy)]
+struct Position {
+    partition: Option<u32>,
+    /// The first offset in `partition`.
+    offset: Option<u64>,
+    since_ms: Option<i64>,
+}
+
 pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Result<Page, PageError> {
-    let partition = parse_number("Partition", query.get("partition"))?;
-    let from = from(query, partition)?;
-    if is_search(query) {
-        // Live updates would repeat the scan every few seconds.
-        return Ok(
-            framed(query, topic, search::results(console, query, topic, partition, &from).await?).without_updates()
-        );
-    }
-    let is_newest = matches!(from, BrowseStart::Last(_));
-    let browse = BrowseRequest { namespace: query.namespace(), topic, from, each: ROWS_MAX };
-    let mut found = console.backend().browse(browse).await?;
-    found.retain(|stored| partition.is_none_or(|partition| stored.partition == partition));
-    match partition {
-        Some(_) => found.sort_by_key(|stored| stored.offset),
-        None if is_newest => found.sort_by_key(|stored| std::cmp::Reverse((stored.stored_ms, stored.offset))),
-        None => found.sort_by_key(|stored| (stored.stored_ms, stored.partition, stored.offset)),
-    }
-    found.truncate(ROWS_MAX);
-    let found =
-        found.into_iter().map(|stored| previewed(console, query, topic, stored)).collect::<Result<Vec<_>, _>>()?;
-    let now = console.backend().now_ms();
-    let ends = found.first().zip(found.last()).map(|(first, last)| (first.offset, last.offset));
-    let body = html! {
-        @if found.is_empty() { p { "No events at or after this position." } }
-        @else { (events(query, topic, found, now)) }
-        @if let (Some(partition), Some((first, last))) = (partition, ends) { (neighbours(query, topic, partition, first, last)) }
+    let from = Position {
+        partition: parse_number("Partition", query.get("partition"))?,
+        offset: parse_number("Offset", query.get("offset"))?,
+        since_ms: parse_time("Stored since", query.get("since"))?,
     };
-    Ok(framed(query, topic, body))
+    if from.offset.is_some() && from.partition.is_none() {
+        return Err(PageError::invalid("An offset requires a partition. Enter both"));
+    }
+    let described = console.backend().topic(query.namespace(), topic).await?;
+    let mut partitions = described.partitions;
+    let count = partitions.len();
+    partitions.retain(|it| from.partition.is_none_or(|only| it.partition == only));
+    if let (Some(partition), []) = (from.partition, &partitions[..]) {
+        return Err(PageError::invalid(format!("Partition {partition} does not exist: the topic has {count}")));
+    }
+
+    let content = if is_search(query) || (from.offset.is_none() && from.since_ms.is_none()) {
+        search::results(console, query, topic, partitions, from).await?
+    } else {
+        forward::list(console, query, &described.topic.unwrap_or_default(), partitions, from).await?
+    };
+    // Live updates would repeat a search every few seconds.
+    Ok(Page { live: !is_search(query), ..framed(query, topic, content) })
 }
 
-/// Returns the position at which the list begins.
-fn from(query: &Query, partition: Option<u32>) -> Result<BrowseStart, PageError> {
-    if let Some(offset) = parse_number("Offset", query.get("offset"))? {
-        let partition = partition.ok_or_else(|| PageError::invalid("An offset requires a partition. Enter both"))?;
-        return Ok(BrowseStart::Offsets([(partition, offset)].into()));
-    }
-    Ok(parse_time("Stored since", query.get("since"))?.map_or(BrowseStart::Last(ROWS_MAX as u64), BrowseStart::Time))
-}
-
-fn neighbours(query: &Query, topic: &str, partition: u32, first: u64, last: u64) -> Html {
-    let partition = partition.to_string();
-    let at = |offset: u64| {
-        let offset = offset.to_string();
-        link(query, &["topics", topic, "events"], &[("partition", &partition), ("offset", &offset)])
-    };
-    html! {
-        nav.pager aria-label="Pages" {
-            @if first > 0 { a rel="prev" href=(at(first.saturating_sub(ROWS_MAX as u64))) { "← Older" } }
-            a rel="next" href=(at(last + 1)) { "Newer →" }
-        }
-    }
+/// Warns that a list lacks the events of `count` partitions.
+fn silent_note(count: usize) -> Html {
+    let text = format!("The events of {} are missing: no owner responded.", show::counted(count as u64, "partition"));
+    html! { @if count > 0 { (problem_note(show::State::Warning, &text)) } }
 }
 
 /// A list of events.
@@ -203,7 +190,7 @@ pub(super) async fn one(
 fn event_details(stored: &StoredEvent) -> Html {
     let event = &stored.event;
     let readable = stored.readable();
-    let shown = &readable[..readable.len().min(SHOWN_MAX)];
+    let shown = show::prefix(readable, SHOWN_MAX);
     let (kind, data) = show::data(shown);
     let attributes = [
         ("id", event.id.clone()),

@@ -7,6 +7,7 @@ use weft_cluster_events::flow::Queue;
 use weft_proto::v1::GroupFlow;
 
 use super::{SHARE, time};
+use crate::pages::namespaces;
 use crate::plot;
 use crate::query::Query;
 
@@ -17,7 +18,7 @@ const COMPARED: u32 = 12;
 pub(in crate::pages) fn form(query: &Query) -> Html {
     html! {
         form.search method="get" {
-            @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
+            (namespaces::field(query))
             label { "Target p99 response time" input name="within" value=(query.get("within")) placeholder="200ms"; }
             button.second { "Estimate consumers" }
         }

@@ -1,7 +1,9 @@
 //! One consumer group: its state, history, pending events, dead letters, consumers and position.
 
+pub(super) mod parked;
 pub(super) mod pending;
 pub(super) mod seek;
+mod selection;
 
 use std::collections::BTreeMap;
 
@@ -9,14 +11,14 @@ use maud::{Html, html};
 use weft_proto::v1::{ConfigureGroupRequest, GroupCursor, GroupDescription, GroupMember, GroupSettings};
 
 use super::groups::GroupStatus;
-use super::{Page, button, facts, parked, plain, problem_note, problems};
+use super::{Page, button, facts, plain, problem_note, problems};
 use crate::backend::{BrowseRequest, BrowseStart};
 use crate::form::Form;
 use crate::health::GroupState;
 use crate::history::SeriesKey;
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, PageError, chart, show};
+use crate::{Action, Console, PageError, chart, show};
 
 pub(super) use seek::seek;
 
@@ -27,6 +29,13 @@ const RATE_PERIOD_MS_DEFAULT: u32 = 1_000;
 
 pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &str) -> Result<Page, PageError> {
     let described = console.backend().topic(query.namespace(), topic).await?;
+    if let Some(source) = console.backend().dead_letter_source(query.namespace(), topic, name) {
+        let body = html! { p {
+            "This group only tracks which dead letters were retried or dropped. They are listed in "
+            (super::to(query, &["groups", &source, name], &format!("group {name} of {source}"))) "."
+        } };
+        return Ok(Page::new(format!("Group {name}"), html! { (query.rejected_form("seek").error()) (body) }));
+    }
     let group = match described.groups.into_iter().find(|group| group.name == name) {
         Some(group) => group,
         // Reports the error, or finds a group that this node has not applied yet.
@@ -55,13 +64,13 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
         let sampled = history.groups.iter().find(|sampled| sampled.id == record.id);
         sampled.and_then(|sampled| problems::dead_letter_problem(&history, sampled)).unwrap_or_default()
     };
-    let now = console.backend().now_ms();
+    let may_act = console.backend().may(query.namespace(), Action::ManageGroup { topic, group: name });
     let body = html! {
         (facts(&[
             ("State", health.render()),
             ("Lag", sum(|cursor| cursor.lag)),
             ("In flight", sum(|cursor| cursor.in_flight)),
-            ("Oldest unacked", oldest.map_or_else(|| plain(no_oldest), |ms| show::ago(ms, now))),
+            ("Oldest unacked", oldest.unwrap_or_else(|| plain(no_oldest))),
             ("Handled/s", plain(show::rate(status.rate))),
             ("Awaiting retry", sum(|cursor| cursor.retrying)),
             ("Expired", sum(|cursor| cursor.expired)),
@@ -70,18 +79,17 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
         (problem_note(health.state, &problem))
         (problem_note(show::State::Warning, &dead_letters))
         (chart::row(&[("Lag", chart::LAG, &points), ("Handled/s", chart::RATE, &points)]))
-        (pause_form(query, topic, name, group_settings.paused()))
+        @if may_act { (pause_form(query, topic, name, group_settings.paused())) }
         h2 { "Running and retrying events" }
-        (pending::table(query, topic, name, now, pending))
-        h2 { "Parked events (dead letters)" }
-        (parked::table(query, topic, name, now, parked))
+        (pending::table(console, query, topic, name, pending))
+        h2 #parked { "Parked events (dead letters)" }
+        (parked::table(console, query, topic, name, parked))
         h2 { "Consumers" }
         @if status.progress.is_none() && group.members.is_empty() { p { "Waiting for the partition owners to respond." } }
         @else { (consumers(query, topic, &group, &record.handler)) }
         h2 { "Partitions" }
         (cursors(query, group.cursors))
-        h2 { "Seek" }
-        (seek::form(query, topic, name))
+        @if may_act { (seek::form(query, topic, name)) }
         h2 { "Settings" }
         (settings(&group_settings))
     };
@@ -91,22 +99,22 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
         .with_breadcrumb(topic, above))
 }
 
-/// Returns when the oldest unacked event was stored.
-async fn oldest(console: &Console, query: &Query, topic: &str, cursors: &[GroupCursor]) -> Option<i64> {
-    let behind = cursors.iter().filter(|cursor| cursor.lag > 0).take(OLDEST_OF_MAX);
-    let offsets: BTreeMap<u32, u64> = behind.map(|cursor| (cursor.partition, cursor.acked_below)).collect();
-    if offsets.is_empty() {
-        return None;
-    }
+/// Renders when the oldest unacked event was stored.
+async fn oldest(console: &Console, query: &Query, topic: &str, cursors: &[GroupCursor]) -> Option<Html> {
+    let behind: Vec<_> = cursors.iter().filter(|cursor| cursor.lag > 0).collect();
+    let offsets: BTreeMap<u32, u64> =
+        behind.iter().take(OLDEST_OF_MAX).map(|cursor| (cursor.partition, cursor.acked_below)).collect();
     let browse = BrowseRequest { namespace: query.namespace(), topic, from: BrowseStart::Offsets(offsets), each: 1 };
     let found = console.backend().browse(browse).await.unwrap_or_default();
-    found.iter().map(|stored| stored.stored_ms).min()
+    let stored_ms = found.iter().map(|stored| stored.stored_ms).min()?;
+    Some(html! { @if found.len() < behind.len() { "at least " } (show::ago(stored_ms, console.backend().now_ms())) })
 }
 
 fn pause_form(query: &Query, topic: &str, name: &str, paused: bool) -> Html {
     html! {
         (query.rejected_form("pause").error())
         form.inline method="post" action=(query.link(&["groups", topic, name, "pause"])) {
+            (query.token.field())
             @if paused { (button(None, "paused", "false", "Resume")) }
             @else { (button(Some("second"), "paused", "true", "Pause")) }
             span.faint { @if paused { "No events are delivered until the group is resumed." } @else { "Pausing stops delivery. Events in flight can still be acked." } }
@@ -134,27 +142,13 @@ pub(super) async fn pause(
     Ok(query.link(&["groups", topic, group]))
 }
 
-/// Returns a text and a command. Consuming with the group that tracks a list of dead letters would empty that list.
-fn advice_without_consumers(topic: &str, group: &str) -> (&'static str, String) {
-    match topic.strip_suffix(&format!(".{group}.parked")) {
-        Some(source) => (
-            "This group's lag counts the dead letters that were not retried or dropped, so it needs no consumer. To list them:",
-            format!("weft group parked list {source} {group}"),
-        ),
-        None => (
-            "No consumers are connected. To consume this group's events:",
-            format!("weft subscribe {topic} --group {group}"),
-        ),
-    }
-}
-
 fn consumers(query: &Query, topic: &str, group: &GroupDescription, handler: &str) -> Html {
     if !handler.is_empty() {
         return html! { p { "Events are pushed to " (handler) ". " (super::to(query, &["handlers"], "Handler status")) } };
     }
     if group.members.is_empty() {
-        let (text, command) = advice_without_consumers(topic, &group.name);
-        return super::empty(text, &command);
+        let command = format!("weft subscribe {topic} --group {}", group.name);
+        return super::empty("No consumers are connected. To consume this group's events:", &command);
     }
     Table::new("Consumers")
         .text("address", |it: &GroupMember| it.address.clone(), |it| plain(&it.address))
@@ -197,16 +191,4 @@ fn settings(settings: &GroupSettings) -> Html {
         ("Fair by header", plain(if settings.fair_header().is_empty() { "none" } else { settings.fair_header() })),
         ("Filter", plain(if settings.filter().is_empty() { "none" } else { settings.filter() })),
     ])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::advice_without_consumers;
-
-    #[test]
-    fn does_not_advise_consuming_the_list_of_dead_letters() {
-        let command = |group| advice_without_consumers("orders.billing.parked", group).1;
-        assert_eq!(command("billing"), "weft group parked list orders billing");
-        assert_eq!(command("alerts"), "weft subscribe orders.billing.parked --group alerts");
-    }
 }

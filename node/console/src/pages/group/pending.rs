@@ -1,27 +1,46 @@
 //! A group's running and retrying events, with actions that retry, dead-letter or skip them.
 
 use maud::{Html, html};
-use weft_proto::v1::{
-    GroupMember, ListPendingEventsRequest, ListPendingEventsResponse, OffsetRange, PendingEvent, SettleEventsRequest,
-    Settlement,
-};
+use weft_proto::v1::{GroupMember, ListPendingEventsRequest, ListPendingEventsResponse, PendingEvent, Settlement};
 
+use super::selection::{EventList, ListAction, failure_reason};
 use crate::form::Form;
 use crate::pages::events::event_url;
-use crate::pages::{button, problem_note};
+use crate::pages::{FormOutcome, plain, problem_note};
 use crate::query::Query;
-use crate::table::ROWS_MAX;
-use crate::{Console, PageError, show};
+use crate::table::{ROWS_MAX, Table};
+use crate::{Action, Console, PageError, show};
 
-/// Maximum number of characters of an error in the list.
-const ERROR_CHARS_MAX: usize = 300;
-
-/// Each action's form value, its settlement, and the text that follows the number of affected events.
-const ACTIONS: [(&str, Settlement, &str); 3] = [
-    ("retry", Settlement::RetryNow, "retried ahead of the backoff."),
-    ("park", Settlement::Park, "dead-lettered."),
-    ("skip", Settlement::Skip, "skipped."),
+const ACTIONS: [ListAction; 3] = [
+    ListAction {
+        name: "retry",
+        label: "Retry now",
+        settlement: Settlement::RetryNow,
+        question: None,
+        done: "retried ahead of the backoff.",
+        unaffected: "not waiting for a retry",
+    },
+    ListAction {
+        name: "park",
+        label: "Dead-letter",
+        settlement: Settlement::Park,
+        question: None,
+        done: "dead-lettered.",
+        unaffected: "no longer running or retrying",
+    },
+    ListAction {
+        name: "skip",
+        label: "Skip",
+        settlement: Settlement::Skip,
+        question: Some(("Skip", "A skipped event counts as handled, and is not delivered again.")),
+        done: "skipped.",
+        unaffected: "already handled",
+    },
 ];
+
+fn event_list<'a>(topic: &'a str, group: &'a str) -> EventList<'a> {
+    EventList { name: "pending", actions: &ACTIONS, topic, group }
+}
 
 /// One page of the list.
 pub(super) struct PendingList {
@@ -44,72 +63,54 @@ pub(super) async fn list(console: &Console, query: &Query, topic: &str, group: &
 }
 
 /// Renders the list, with buttons for the selected events.
-pub(super) fn table(query: &Query, topic: &str, group: &str, now: i64, list: PendingList) -> Html {
-    let sent = query.rejected_form("pending");
-    let page = match list.page {
+pub(super) fn table(console: &Console, query: &Query, topic: &str, group: &str, pending: PendingList) -> Html {
+    let list = event_list(topic, group);
+    let page = match pending.page {
         Ok(page) => page,
-        Err(refusal) => return html! { (sent.error()) p { (show::sentence(&refusal.message)) } },
+        Err(refusal) => return html! { (list.outcome(query)) p { (show::sentence(&refusal.message)) } },
     };
     let silent = match page.unavailable_partitions.len() as u64 {
         0 => String::new(),
         count => format!("The events of {} are missing: no owner responded.", show::counted(count, "partition")),
     };
+    let may_act = console.backend().may(query.namespace(), Action::ManageGroup { topic, group });
+    let now = console.backend().now_ms();
+
+    let mut table = Table::new("Running and retrying events").keyed(position);
+    if may_act {
+        table =
+            table.plain("select", |it| list.checkbox(query, &position(it), &format!("Pending event {}", position(it))));
+    }
+    let table = table
+        .plain("event", |it| html! { a href=(event_url(query, topic, it.partition, it.offset)) { (position(it)) } })
+        .plain("key", |it| plain(show::line(&it.key, 40)))
+        .plain("state", |it| plain(if it.running { "running" } else { "retrying" }))
+        .plain("consumer", |it| plain(it.holder.as_ref().map_or(show::UNKNOWN, consumer_label)))
+        .plain("attempts", |it| plain(it.attempts.to_string()))
+        .plain("next attempt", |it| next_attempt(it, now))
+        .plain("last error", |it| failure_reason(&it.last_error));
     html! {
-        (outcome(query))
-        (sent.error())
+        (list.outcome(query))
         (problem_note(show::State::Warning, &silent))
         @if !page.events.is_empty() {
-            form method="post" action=(query.link(&["groups", topic, group, "pending"])) {
-                div.scroll role="region" aria-label="Running and retrying events" tabindex="0" {
-                    table {
-                        thead { tr {
-                            @for title in ["select", "event", "key", "state", "consumer"] { th scope="col" { (title) } }
-                            th.n scope="col" { "attempts" }
-                            @for title in ["next attempt", "last error"] { th scope="col" { (title) } }
-                        } }
-                        tbody { @for event in &page.events { tr { (row(query, topic, event, now)) } } }
-                    }
-                }
-                div.actions {
-                    (button(None, "do", "retry", "Retry now"))
-                    (button(Some("second"), "do", "park", "Dead-letter"))
-                    (button(Some("second"), "do", "skip", "Skip"))
-                    span.faint { "A skipped event counts as handled. No action interrupts a consumer." }
-                }
-            }
-        } @else if silent.is_empty() {
-            p { @if list.failed_only { "No failed events." } @else { "No running or retrying events." } }
+            @let rows = table.render_all(query, page.events);
+            @if may_act { (list.form(query, rows, "No action interrupts a consumer.")) } @else { (rows) }
+        } @else if silent.is_empty() && page.next_page_token.is_empty() {
+            p { @if pending.failed_only { "No failed events." } @else { "No running or retrying events." } }
         }
-        (pager(query, &["groups", topic, group], list.failed_only, &page.next_page_token))
+        (pager(query, &["groups", topic, group], pending.failed_only, &page.next_page_token))
     }
 }
 
-/// Reports the action that led to this page, if one did.
-fn outcome(query: &Query) -> Html {
-    let action = ACTIONS.iter().find(|(name, ..)| *name == query.get("by"));
-    html! {
-        @if let Some((count, (.., text))) = query.number("affected").zip(action) {
-            p.note role="status" { (show::counted(count, "event")) " " (text) }
-        }
-    }
+fn position(event: &PendingEvent) -> String {
+    format!("{}/{}", event.partition, event.offset)
 }
 
-fn row(query: &Query, topic: &str, event: &PendingEvent, now: i64) -> Html {
-    let name = format!("{}/{}", event.partition, event.offset);
-    let is_checked = query.rejected_form("pending").has("event", &name);
+fn next_attempt(event: &PendingEvent, now: i64) -> Html {
     html! {
-        td { input type="checkbox" name="event" value=(name) checked[is_checked] aria-label=(format!("Pending event {name}")); }
-        td { a href=(event_url(query, topic, event.partition, event.offset)) { (name) } }
-        td.long { (show::line(&event.key, 40)) }
-        td { @if event.running { "running" } @else { "retrying" } }
-        td.long { (event.holder.as_ref().map_or(show::UNKNOWN, consumer_label)) }
-        td.n { (event.attempts) }
-        td {
-            @if event.running { (show::UNKNOWN) }
-            @else if event.next_attempt_ms <= now { "due" }
-            @else { (show::ago(event.next_attempt_ms, now)) }
-        }
-        td.long { (show::line(event.last_error.as_bytes(), ERROR_CHARS_MAX)) }
+        @if event.running { (show::UNKNOWN) }
+        @else if event.next_attempt_ms <= now { "due" }
+        @else { (show::ago(event.next_attempt_ms, now)) }
     }
 }
 
@@ -143,28 +144,6 @@ pub(in crate::pages) async fn settle(
     topic: &str,
     group: &str,
     form: &Form,
-) -> Result<String, PageError> {
-    let ranges = match form.all("event").map(parse_event).collect::<Option<Vec<_>>>() {
-        Some(ranges) if (1..=ROWS_MAX).contains(&ranges.len()) => ranges,
-        _ => return Err(PageError::invalid(format!("Select 1 to {ROWS_MAX} events from the list first"))),
-    };
-    let Some(&(action, settlement, _)) = ACTIONS.iter().find(|(name, ..)| *name == form.get("do")) else {
-        return Err(PageError::invalid("Choose an action: retry now, dead-letter or skip"));
-    };
-    let request = SettleEventsRequest {
-        topic: topic.to_owned(),
-        namespace: query.namespace().to_owned(),
-        group: group.to_owned(),
-        ranges,
-        settlement: settlement.into(),
-    };
-    let count = console.backend().settle(request).await?.to_string();
-    Ok(query.link_with(&["groups", topic, group], &[("affected", &count), ("by", action)]))
-}
-
-/// Parses `PARTITION/OFFSET`.
-fn parse_event(name: &str) -> Option<OffsetRange> {
-    let (partition, offset) = name.split_once('/')?;
-    let offset = offset.parse().ok()?;
-    Some(OffsetRange { partition: partition.parse().ok()?, first: offset, last: offset, ..OffsetRange::default() })
+) -> Result<FormOutcome, PageError> {
+    event_list(topic, group).settle(console, query, form, topic).await
 }

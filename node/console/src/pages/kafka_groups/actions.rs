@@ -3,21 +3,25 @@
 use std::collections::BTreeSet;
 
 use maud::{Html, html};
-use weft_proto::v1::KafkaGroup;
+use weft_proto::v1::{GroupCursor, KafkaGroup};
 
 use crate::form::Form;
-use crate::pages::group::seek::{confirmation, parse_position, position_fields};
+use crate::pages::FormOutcome;
+use crate::pages::group::seek::{SeekPlan, outcome, position_fields};
 use crate::query::Query;
-use crate::{Console, PageError};
+use crate::{Action, Console, GroupSeek, PageError};
 
-pub(super) fn forms(query: &Query, group: &KafkaGroup) -> Html {
+pub(super) fn forms(console: &Console, query: &Query, group: &KafkaGroup) -> Html {
     let action = |name: &str| query.link_with(&["groups", "kafka", name], &[("group", &group.name)]);
     let topics: BTreeSet<&str> = group.offsets.iter().map(|offset| offset.topic.as_str()).collect();
+    if !topics.iter().all(|topic| console.backend().may(query.namespace(), Action::ManageKafkaGroup { topic })) {
+        return Html::default();
+    }
     let sent = query.rejected_form("seek");
     let has_members = !group.members.is_empty();
     html! {
         h2 { "Reset offsets" }
-        (confirmation(query))
+        (outcome(query))
         p.faint {
             @if has_members { "Stop the group's consumers first. " }
             "Moving backwards redelivers events. Moving forwards skips them."
@@ -25,6 +29,7 @@ pub(super) fn forms(query: &Query, group: &KafkaGroup) -> Html {
         (sent.error())
         @if !topics.is_empty() {
             form.search method="post" action=(action("seek")) {
+                (query.token.field())
                 label { "Topic" select name="topic" {
                     @for topic in topics { option value=(topic) selected[sent.has("topic", topic)] { (topic) } }
                 } }
@@ -39,18 +44,31 @@ pub(super) fn forms(query: &Query, group: &KafkaGroup) -> Html {
         }
         (query.rejected_form("delete").error())
         form.inline method="post" action=(action("delete")) {
+            (query.token.field())
             label.check { input type="checkbox" name="confirmed" value="yes" required; " Delete all committed offsets" }
             button.second { "Delete group" }
         }
     }
 }
 
-/// Resets the offsets in one topic, and returns the link to the group's page.
-pub(in crate::pages) async fn seek(console: &Console, query: &Query, form: &Form) -> Result<String, PageError> {
+/// Resets the offsets in one topic, or first asks for a confirmation.
+pub(in crate::pages) async fn seek(console: &Console, query: &Query, form: &Form) -> Result<FormOutcome, PageError> {
+    let namespace = query.namespace();
     let group = query.get("group");
-    let request = parse_position(query, form.get("topic"), group, form)?;
-    let moved = console.backend().seek_kafka_group(request).await?;
-    Ok(query.link_with(&["groups", "kafka"], &[("group", group), ("moved", &moved.to_string())]))
+    let topic = form.get("topic");
+    let committed = console.backend().kafka_group(namespace, group).await?.offsets;
+    let cursor_of = |partition| {
+        let offset =
+            committed.iter().find(|it| it.topic == topic && it.partition == partition).map_or(0, |it| it.offset);
+        Some(GroupCursor { acked_below: u64::try_from(offset).unwrap_or(0), ..GroupCursor::default() })
+    };
+    let plan = SeekPlan::new(console, query, topic, form, cursor_of).await?;
+    if !plan.is_confirmed(form) {
+        return Ok(plan.ask(query, form, group, super::url(query, group)));
+    }
+    console.backend().seek_kafka_group(GroupSeek { namespace, topic, group, offsets: &plan.offsets }).await?;
+    let moved = plan.offsets.len().to_string();
+    Ok(FormOutcome::Redirect(query.link_with(&["groups", "kafka"], &[("group", group), ("moved", &moved)])))
 }
 
 /// Deletes the group, and returns the link to the list of groups.

@@ -95,7 +95,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     let health = status.state.health();
     let problem = problems::kafka_group_problem(status.state, status.lag().unwrap_or(0)).unwrap_or_default();
     let points = console.history().points(&series_key(&group));
-    let forms = actions::forms(query, &group);
+    let forms = actions::forms(console, query, &group);
     let membership = membership(group.state());
     let KafkaGroup { name, protocol_type, protocol, generation, members, offsets, .. } = group;
     let or_none = |text: &str| plain(if text.is_empty() { "none" } else { text });

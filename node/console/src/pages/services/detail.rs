@@ -10,7 +10,7 @@ use crate::history::SeriesKey;
 use crate::pages::{Page, empty, facts, methods, plain, problem_note, problems, to, why};
 use crate::query::Query;
 use crate::table::Table;
-use crate::{Console, PageError, chart, health, show};
+use crate::{Action, Console, PageError, chart, health, show};
 
 /// An instance with its recent calls.
 struct InstanceRow<'a> {
@@ -22,7 +22,9 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
     let backend = console.backend();
     let ServiceDescription { service, instances, .. } = backend.service(query.namespace(), name).await?;
     let service = service.unwrap_or_default();
-    let is_callable = names::is_grpc(name) && service.instances_healthy > 0;
+    let may = |action| backend.may(query.namespace(), action);
+    let is_callable =
+        names::is_grpc(name) && service.instances_healthy > 0 && may(Action::Call { service: &service.name });
     let subject = format!("service:{name}");
     let (report, methods, decisions, queue) = tokio::join!(
         traffic(console, query.namespace(), &service.name),
@@ -57,7 +59,7 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
             ("Error rate", chart::ERROR_RATE, &points),
             ("Latency", chart::LATENCY, &points),
         ]))
-        p { (to(query, &["services", name, "tap"], "Tap live calls")) }
+        @if may(Action::Tap { service: &service.name }) { p { (to(query, &["services", name, "tap"], "Tap live calls")) } }
         @if !routes.is_empty() {
             h2 { "Routes" }
             (named_table("Routes", "route").render_all(query, ranked(routes)))

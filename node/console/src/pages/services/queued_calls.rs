@@ -8,7 +8,7 @@ use weft_cluster_registry::registry::{CALL_QUEUE_GROUP, call_queue_topic};
 use weft_proto::v1::{CallState, GroupCursor, QueuedCall};
 
 use crate::backend::{BrowseRequest, BrowseStart, CallSummary, StoredEvent};
-use crate::pages::parked::is_acked;
+use crate::cursor::is_acked;
 use crate::pages::{Page, plain};
 use crate::query::Query;
 use crate::table::{ROWS_MAX, Table};

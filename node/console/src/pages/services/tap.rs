@@ -1,4 +1,4 @@
-//! The latest calls to one service, from all nodes.
+//! The latest attempts at one service, from all nodes.
 
 use maud::{Html, html};
 use weft_cluster_routing::call_stats::{result_name, tapped_code};
@@ -6,7 +6,7 @@ use weft_proto::v1::{CallResult, CallSummary, TapServiceRequest};
 
 use super::latency;
 use crate::form::error_note;
-use crate::pages::{Page, plain};
+use crate::pages::{Page, namespaces, plain};
 use crate::query::Query;
 use crate::show::{self, State};
 use crate::table::Table;
@@ -22,10 +22,13 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
         errors_only: query.get("show") == "errors",
     };
     let is_paused = !query.get("paused").is_empty();
-    let tapped = console.inner.taps.view(console.backend(), filter).await;
+    let tapped = match query.get("paused") {
+        "" => console.inner.taps.view(console.backend(), filter).await,
+        id => console.inner.taps.view_paused(console.backend(), &filter, id).await,
+    };
     let body = html! {
         form.search method="get" {
-            @if !query.namespace().is_empty() { input type="hidden" name="namespace" value=(query.namespace()); }
+            (namespaces::field(query))
             label { "Method or path contains" input type="search" name="method" value=(query.get("method")); }
             label { "Results" select name="show" {
                 option value="" { "all" }
@@ -50,14 +53,14 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
 fn calls(query: &Query, tapped: &TappedCalls, is_paused: bool) -> Html {
     html! {
         p {
-            (show::counted(tapped.total, "call")) " since the tap started. "
+            (show::counted(tapped.total, "attempt")) " since the tap started. "
             @if is_paused { a href=(query.with(&[("paused", "")])) { "Resume" } }
-            @else { a href=(query.with(&[("paused", "1")])) { "Pause" } }
+            @else { a href=(query.with(&[("paused", &format!("{}-{}", query.token, tapped.total))])) { "Pause" } }
         }
         @for node in &tapped.missing_nodes { p.faint { "The calls of " (node.name) " are missing: " (node.reason) "." } }
         @if !tapped.latest.is_empty() { (table(query, tapped.latest.iter().collect())) }
         p.faint {
-            "The latest " (CALLS_MAX) " calls are shown, without bodies, headers or query strings. The tap ends "
+            "A retried call has a row for each attempt. The latest " (CALLS_MAX) " attempts are shown, without bodies, headers or query strings. The tap ends "
             (IDLE_TIMEOUT.as_secs()) " seconds after this page is paused or closed. Without JavaScript, reload the page."
         }
     }
@@ -66,14 +69,14 @@ fn calls(query: &Query, tapped: &TappedCalls, is_paused: bool) -> Html {
 fn table(query: &Query, calls: Vec<&CallSummary>) -> Html {
     Table::new("Calls")
         .plain("time (UTC)", |call: &&CallSummary| show::time_of_day(call.at_ms))
-        .plain("result", |call| result(call.result()))
+        .text("result", |call| result_name(call.result()).to_owned(), |call| result(call.result()))
         .plain("code", |call| plain(tapped_code(call)))
         .number("latency", |call| latency(call.latency_us), show::seconds)
-        .plain("method", |call| plain(&call.method))
-        .plain("caller", |call| plain(&call.caller))
+        .text("method", |call| call.method.clone(), |call| plain(&call.method))
+        .text("caller", |call| call.caller.clone(), |call| plain(&call.caller))
         .plain("node", |call| plain(&call.node))
-        .plain("instance", |call| plain(&call.instance))
-        .count("attempts", |call| Some(call.attempts.into()))
+        .text("instance", |call| call.instance.clone(), |call| plain(&call.instance))
+        .count("attempt", |call| (call.attempts > 0).then_some(call.attempts.into()))
         .plain("trace", |call| plain(&call.trace))
         .render_all(query, calls)
 }

@@ -3,11 +3,12 @@
 pub(crate) mod incident;
 mod kafka;
 mod pending;
+mod records;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -15,13 +16,14 @@ use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use parking_lot::Mutex;
-use weft_cluster_events::shard::parked;
 use weft_proto::v1::{self, Error, ErrorCode, Event};
 
 use crate::{
-    Backend, BackendFuture, BrowseRequest, BrowseStart, CallSummary, JsonBody, MethodInfo, Sample, ScanRequest,
-    ScanResult, StoredEvent, TapStream, TopicTotals, Viewer,
+    Action, Backend, BackendFuture, BrowseRequest, BrowseStart, CallSummary, DelayedEvents, EventPredicate, GroupSeek,
+    JsonBody, MethodInfo, Sample, ScanRequest, ScanResult, StoredEvent, TapStream, TopicTotals, Viewer,
 };
+
+use records::{described, event, flow, group, member, parked_event, schedule, service, topic};
 
 /// The fake's fixed clock: Sunday, 20 December 2026.
 const NOW_MS: i64 = 1_797_750_000_000;
@@ -51,8 +53,10 @@ pub(crate) struct FakeBackend {
     pub(crate) paused: AtomicBool,
     /// Whether an event of the group billing keeps failing.
     pub(crate) has_failing_event: bool,
-    /// Whether the viewer may neither tap services nor see Kafka groups.
+    /// Whether the viewer may take no action, and see no Kafka groups.
     pub(crate) is_restricted: AtomicBool,
+    /// The last result of `random_id`.
+    pub(crate) last_id: AtomicU64,
     /// Each open tap holds a clone.
     pub(crate) taps: Arc<()>,
 }
@@ -92,159 +96,6 @@ impl FakeBackend {
     }
 }
 
-fn member(id: u64, state: v1::MemberState) -> v1::Member {
-    v1::Member {
-        id,
-        name: format!("weft-{id}"),
-        zone: format!("eu-{id}"),
-        state: state.into(),
-        client_address: format!("10.0.0.{id}:7400"),
-        version: "0.1.0".into(),
-        shards_owned: 30 - id as u32 * 6,
-        replicas: 64,
-        instances: 2,
-        disk_full: id == 3,
-        ..v1::Member::default()
-    }
-}
-
-fn topic(id: u32, name: &str) -> v1::Topic {
-    let created_ms = NOW_MS - i64::from(id) * 86_400_000;
-    v1::Topic { id, name: name.into(), partitions: 4, event_bytes_max: 1 << 20, created_ms, ..v1::Topic::default() }
-}
-
-fn group(topic: &str, name: &str, handler: &str) -> v1::Group {
-    let settings = v1::GroupSettings {
-        ack_deadline_ms: Some(30_000),
-        max_deliveries: Some(5),
-        backoff_first_ms: Some(100),
-        backoff_max_ms: Some(30_000),
-        paused: Some(name == "audit"),
-        dead_letter_topic: Some("orders.billing.parked".into()),
-        ..v1::GroupSettings::default()
-    };
-    v1::Group {
-        id: if name == "search" { 3 } else { 1 },
-        name: name.into(),
-        topic: topic.into(),
-        handler: handler.into(),
-        settings: Some(settings),
-        ..v1::Group::default()
-    }
-}
-
-fn described(topic: &str, name: &str, handler: &str) -> v1::GroupDescription {
-    let cursor = |partition: u32| v1::GroupCursor {
-        partition,
-        acked_below: 1_200,
-        lag: u64::from(partition) * 17,
-        end_offset: 1_200 + u64::from(partition) * 17,
-        retrying: u64::from(partition == 2),
-        in_flight: u64::from(partition) * 4,
-        ..v1::GroupCursor::default()
-    };
-    let member = v1::GroupMember {
-        id: 7,
-        node: "weft-2".into(),
-        address: "10.0.3.4:51234".into(),
-        principal: "anonymous".into(),
-        name: String::new(),
-    };
-    v1::GroupDescription {
-        name: name.into(),
-        cursors: (0..4).map(cursor).collect(),
-        group: Some(group(topic, name, handler)),
-        members: if name == "billing" { vec![member] } else { Vec::new() },
-        failing: None,
-    }
-}
-
-/// Three consumers that are busy for 80 % of their time.
-fn flow(group: &str) -> v1::GroupFlow {
-    v1::GroupFlow {
-        group: group.into(),
-        over_ms: 60_000,
-        arrivals_per_s: 120.0,
-        consumed_per_s: 118.5,
-        consumers: 3,
-        service_ms: 20.0,
-        utilisation: 0.8,
-        in_flight: 3,
-        waiting: 4,
-        wait_ms: 31.0,
-        response_ms: 51.0,
-        predicted: Some(v1::FlowPrediction {
-            waiting_probability: 0.647,
-            waiting: 2.6,
-            wait_ms: 21.6,
-            response_ms: 41.6,
-            response_p99_ms: 170.0,
-        }),
-        consumers_needed: None,
-        way: Some(v1::EventsWay {
-            transport_ms: 1.2,
-            consumed: 0.97,
-            parked: 0.01,
-            expired: 0.02,
-            deliveries: 1.1,
-            time_ms: 58.0,
-        }),
-    }
-}
-
-fn schedule() -> v1::Schedule {
-    v1::Schedule {
-        name: "wake".into(),
-        topic: "orders".into(),
-        event: Some(Event { data: "good morning".into(), ..Event::default() }),
-        when: Some(v1::schedule::When::Cron(v1::Cron {
-            expression: "0 8 * * *".into(),
-            time_zone: "Europe/Zurich".into(),
-        })),
-        ..v1::Schedule::default()
-    }
-}
-
-fn service(name: &str, healthy: u32) -> v1::Service {
-    let policies = if name == "shop.Cart" { incident::policies() } else { Vec::new() };
-    let name = name.into();
-    let namespace = "default".into();
-    v1::Service { name, namespace, policies, instances: 2, instances_healthy: healthy, ..v1::Service::default() }
-}
-
-fn event(partition: u32, offset: u64) -> StoredEvent {
-    let data = match offset % 4 {
-        0 => HOSTILE.as_bytes().to_vec(),
-        1 => br#"{"order":17,"items":[{"name":"espresso","price":3.20}],"paid":true}"#.to_vec(),
-        2 => vec![0xff; 300],
-        _ => b"one espresso".to_vec(),
-    };
-    let event = Event {
-        key: format!("customer-{offset}").into(),
-        data: data.into(),
-        r#type: "order.placed".into(),
-        source: "/shop".into(),
-        headers: [("tenant".to_owned(), HOSTILE.to_owned())].into(),
-        ..Event::default()
-    };
-    let json = (offset % 4 == 2).then(|| Bytes::from_static(br#"{"order":18}"#));
-    StoredEvent { partition, offset, stored_ms: NOW_MS - 1_000 * (2_000 - offset as i64), event, json }
-}
-
-fn parked_event(offset: u64) -> StoredEvent {
-    let mut stored = event(0, offset);
-    let headers = [
-        (parked::TOPIC, "orders".to_owned()),
-        (parked::GROUP, "billing".to_owned()),
-        (parked::PARTITION, "3".to_owned()),
-        (parked::OFFSET, (1_000 + offset).to_string()),
-        (parked::FAILURES, "5".to_owned()),
-        (parked::REASON, format!("card refused {HOSTILE}")),
-    ];
-    stored.event.headers.extend(headers.map(|(name, value)| (name.to_owned(), value)));
-    stored
-}
-
 #[allow(clippy::disallowed_methods, reason = "no node runs here")]
 impl Backend for FakeBackend {
     fn viewer(&self) -> Viewer {
@@ -264,6 +115,30 @@ impl Backend for FakeBackend {
 
     fn spawn(&self, work: BoxFuture<'static, ()>) {
         tokio::spawn(work);
+    }
+
+    fn random_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn has_majority(&self) -> bool {
+        !self.owners_are_silent.load(Ordering::Relaxed)
+    }
+
+    fn namespaces(&self) -> Vec<String> {
+        vec!["default".into(), "eu".into()]
+    }
+
+    fn may(&self, _: &str, _: Action<'_>) -> bool {
+        !self.is_restricted.load(Ordering::Relaxed)
+    }
+
+    fn dead_letter_source(&self, _: &str, topic: &str, _: &str) -> Option<String> {
+        topic.strip_suffix(".billing.parked").map(str::to_owned)
+    }
+
+    fn offsets_at<'a>(&'a self, topic: &'a v1::Topic, _: i64) -> BoxFuture<'a, BTreeMap<u32, u64>> {
+        async { (0..topic.partitions).map(|partition| (partition, 1_199)).collect() }.boxed()
     }
 
     fn now_ms(&self) -> i64 {
@@ -401,9 +276,7 @@ impl Backend for FakeBackend {
             BrowseStart::Offsets(offsets) => {
                 offsets.into_iter().map(|(partition, offset)| event(partition, offset)).collect()
             }
-            BrowseStart::Last(_) | BrowseStart::Time(_) => {
-                (1_190..1_200).map(|offset| event(1, offset)).chain(self.last()).collect()
-            }
+            BrowseStart::Last(_) => (1_190..1_200).map(|offset| event(1, offset)).chain(self.last()).collect(),
         };
         ready(self.some(found))
     }
@@ -463,8 +336,8 @@ impl Backend for FakeBackend {
         !self.is_restricted.load(Ordering::Relaxed)
     }
 
-    fn seek_kafka_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, usize> {
-        self.changed(format!("seek Kafka {} {} {:?} {}", seek.group, seek.topic, seek.to(), seek.offset), 2)
+    fn seek_kafka_group<'a>(&'a self, seek: GroupSeek<'a>) -> BackendFuture<'a, ()> {
+        self.changed(format!("seek Kafka {} {:?}", seek.topic, seek.offsets), ())
     }
 
     fn delete_kafka_group<'a>(&'a self, _: &'a str, group: &'a str) -> BackendFuture<'a, ()> {
@@ -508,10 +381,8 @@ impl Backend for FakeBackend {
         self.changed(format!("{} paused={paused}", change.group), ())
     }
 
-    fn seek_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, Vec<v1::GroupPosition>> {
-        let change =
-            format!("seek {} {:?} {:?} {} {}", seek.group, seek.to(), seek.partition, seek.offset, seek.time_ms);
-        self.changed(change, vec![v1::GroupPosition::default()])
+    fn seek_group<'a>(&'a self, seek: GroupSeek<'a>) -> BackendFuture<'a, ()> {
+        self.changed(format!("seek {} {:?}", seek.group, seek.offsets), ())
     }
 
     fn pending_events(
@@ -522,11 +393,12 @@ impl Backend for FakeBackend {
         ready(v1::ListPendingEventsResponse { events, ..Default::default() })
     }
 
-    fn delayed_events(
-        &self,
+    fn delayed_events<'a>(
+        &'a self,
         request: v1::ListDelayedEventsRequest,
-    ) -> BackendFuture<'_, v1::ListDelayedEventsResponse> {
-        ready(pending::delayed(&request.page_token))
+        wanted: EventPredicate<'a>,
+    ) -> BackendFuture<'a, DelayedEvents> {
+        ready(pending::delayed(&request.page_token, wanted))
     }
 
     fn waiting_call<'a>(&'a self, _: &'a str, _: &'a str, _: Bytes) -> BackendFuture<'a, Option<CallSummary>> {
@@ -585,7 +457,7 @@ impl Backend for FakeBackend {
         ready(vec![method("Get", false), method("Watch", true)])
     }
 
-    fn call(&self, request: Request<Full<Bytes>>) -> BoxFuture<'_, Response<JsonBody>> {
+    fn call<'a>(&'a self, _: &'a str, _: &'a str, request: Request<Full<Bytes>>) -> BoxFuture<'a, Response<JsonBody>> {
         async move {
             let uri = request.uri().to_string();
             let sent = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
@@ -606,8 +478,12 @@ impl Backend for FakeBackend {
         .boxed()
     }
 
-    fn check_tap(&self, _: &str, _: &str) -> Result<(), Error> {
-        if self.is_restricted.load(Ordering::Relaxed) { Err(unauthenticated("no role allows tap")) } else { Ok(()) }
+    fn check_tap<'a>(&'a self, _: &'a str, _: &'a str) -> BackendFuture<'a, ()> {
+        if self.is_restricted.load(Ordering::Relaxed) {
+            missing(ErrorCode::PermissionDenied, "role that allows tap")
+        } else {
+            ready(())
+        }
     }
 
     fn tap(&self, _: v1::TapServiceRequest) -> BackendFuture<'_, TapStream> {

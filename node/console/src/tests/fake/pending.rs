@@ -3,7 +3,7 @@
 use weft_proto::v1;
 
 use super::{HOSTILE, NOW_MS};
-use crate::CallSummary;
+use crate::{CallSummary, DelayedEvents, EventPredicate, StoredEvent};
 
 pub(super) const FAILING: v1::FailingEvent = v1::FailingEvent { partition: 2, offset: 1_200, failures: 7 };
 
@@ -29,17 +29,19 @@ pub(super) fn events(failed_only: bool) -> Vec<v1::PendingEvent> {
     if failed_only { vec![retrying] } else { vec![retrying, running] }
 }
 
-/// Two pages of one event each.
-pub(super) fn delayed(page_token: &str) -> v1::ListDelayedEventsResponse {
-    let is_first = page_token.is_empty();
-    let event = v1::DelayedEvent {
-        partition: 1,
-        ticket: if is_first { 8 } else { 9 },
-        deliver_at_ms: NOW_MS + 600_000,
-        id: HOSTILE.into(),
-        ..v1::DelayedEvent::default()
-    };
-    v1::ListDelayedEventsResponse { events: vec![event], next_page_token: if is_first { "1/9" } else { "" }.into() }
+/// Two parts. In the first, the later ticket is due earlier.
+pub(super) fn delayed(page_token: &str, predicate: EventPredicate<'_>) -> DelayedEvents {
+    let tickets: &[_] = if page_token.is_empty() { &[(7, 900_000), (8, 300_000)] } else { &[(9, 600_000)] };
+    let waiting = tickets.iter().map(|(ticket, delay_ms)| {
+        let key = format!("customer-{ticket}").into();
+        let event = v1::Event { id: HOSTILE.into(), key, data: "reminder".into(), ..v1::Event::default() };
+        StoredEvent { partition: 1, offset: *ticket, stored_ms: NOW_MS + delay_ms, event, json: None }
+    });
+    DelayedEvents {
+        matches: waiting.filter(|it| predicate(&it.event)).collect(),
+        read: tickets.len() as u64,
+        next_page_token: if page_token.is_empty() { "1/9" } else { "" }.into(),
+    }
 }
 
 pub(super) fn call() -> CallSummary {

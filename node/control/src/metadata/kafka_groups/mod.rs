@@ -8,7 +8,6 @@ mod members;
 mod offsets;
 mod pattern;
 mod restarts;
-mod seek;
 #[cfg(test)]
 mod tests;
 

@@ -311,34 +311,6 @@ fn deleted_events_are_not_lag() {
 }
 
 #[tokio::test]
-async fn a_group_seeks_to_each_kind_of_position() {
-    use v1::StartAt::{Earliest, Now, Offset, Time};
-    let fixture = Fixture::start().await;
-    fixture.publish(10).await;
-    let request = |to: v1::StartAt, partition, value: u32| v1::SeekGroupRequest {
-        topic: "orders".into(),
-        group: BILLING.name.into(),
-        to: to.into(),
-        partition,
-        offset: value.into(),
-        time_ms: i64::from(value) << 20,
-        ..Default::default()
-    };
-    let seek = async |caller: &Caller, request| fixture.groups.seek(caller, request).await.map_err(|it| it.code());
-    for (to, value, expected) in [(Now, 0, 10), (Earliest, 0, 0), (Offset, 4, 4), (Time, 0, 0), (Offset, 99, 10)] {
-        assert_eq!(seek(&fixture.admin, request(to, None, value)).await, Ok(2));
-        assert_eq!(fixture.positions(&fixture.admin).await.map(|found| found[0].1), Ok(expected), "{to:?} {value}");
-    }
-    assert_eq!(seek(&fixture.admin, request(Earliest, Some(0), 0)).await, Ok(1));
-    assert_eq!(seek(&fixture.admin, request(Time, Some(0), u32::MAX)).await, Ok(1));
-    assert_eq!(seek(&fixture.admin, request(Earliest, Some(2), 0)).await, Err(ErrorCode::UnknownPartition));
-    let outsider = fixture.subscriber("default", "refunds").await;
-    assert_eq!(seek(&outsider, request(Earliest, None, 0)).await, Err(ErrorCode::PermissionDenied));
-    assert_eq!(fixture.positions(&fixture.admin).await.map(|found| found[0].1), Ok(10));
-    fixture.node.stop().await;
-}
-
-#[tokio::test]
 async fn lag_series_are_bounded_and_end_with_their_group() {
     let fixture = Fixture::start().await;
     let mut exporter = KafkaLagExporter::new(fixture.node.forward.clone(), fixture.admin.clone(), 1);

@@ -1,5 +1,7 @@
 //! Lists a topic's delayed events, and cancels them by ID.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
@@ -23,6 +25,15 @@ const PAGE_BYTES: usize = 1 << 20;
 /// The number of partitions in which an ID is looked up at a time.
 const LOOKUPS_MAX: usize = 32;
 
+/// A delayed event with its content.
+pub struct WaitingEvent {
+    pub partition: u32,
+    pub ticket: u64,
+    /// The delivery time as Unix time in milliseconds.
+    pub deliver_at_ms: i64,
+    pub event: v1::Event,
+}
+
 impl ScheduleAdmin {
     /// Returns a page of a topic's waiting events, by partition and ticket.
     ///
@@ -35,37 +46,60 @@ impl ScheduleAdmin {
         request: v1::ListDelayedEventsRequest,
     ) -> BoxFuture<'a, Result<v1::ListDelayedEventsResponse, v1::Error>> {
         Box::pin(async move {
-            self.store.check(caller, Permission::Read, Resource::Topic(&request.namespace, &request.topic))?;
-            let (topic, _, partitions) = self.topic(&request.namespace, &request.topic).await?;
-            let (mut partition, mut from_ticket) = parse_page_token(&request.page_token)?;
             let events_max = match request.page_size {
                 0 => PAGE_EVENTS_DEFAULT,
                 size => size.min(PAGE_EVENTS_MAX),
             };
-
-            let mut page = v1::ListDelayedEventsResponse::default();
+            let mut events = Vec::new();
             let mut bytes = 0;
+            let mut add = |waiting| {
+                if events.len() == events_max as usize || bytes >= PAGE_BYTES {
+                    return ControlFlow::Break(());
+                }
+                let event = summary(waiting);
+                bytes += event.encoded_len();
+                events.push(event);
+                ControlFlow::Continue(())
+            };
+            let next_page_token = self.visit_delayed(caller, &request, &mut add).await?;
+            Ok(v1::ListDelayedEventsResponse { events, next_page_token })
+        })
+    }
+
+    /// Passes a topic's waiting events to `visit`, by partition and ticket. Returns the page token of the event at which `visit`
+    /// stopped, or an empty one at the end.
+    ///
+    /// # Errors
+    /// As for [`ScheduleAdmin::list_delayed`].
+    pub fn visit_delayed<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a v1::ListDelayedEventsRequest,
+        visit: &'a mut (dyn FnMut(WaitingEvent) -> ControlFlow<()> + Send),
+    ) -> BoxFuture<'a, Result<String, v1::Error>> {
+        Box::pin(async move {
+            self.store.check(caller, Permission::Read, Resource::Topic(&request.namespace, &request.topic))?;
+            let (topic, _, partitions) = self.topic(&request.namespace, &request.topic).await?;
+            let (mut partition, mut from_ticket) = parse_page_token(&request.page_token)?;
+
+            let mut has_visited = false;
             while partition < partitions {
                 let query = ExportQuery { topic, partition, from_ticket, since_cut: None };
                 let export = match self.forward.export(query, CHANGE_TIMEOUT).await {
                     Ok(export) => export,
                     Err(error) if !is_lost(&error) => return Err(error),
-                    Err(error) if page.events.is_empty() => return Err(with_page_token(error, partition)),
-                    Err(_) => {
-                        page.next_page_token = format!("{partition}/{from_ticket}");
-                        return Ok(page);
-                    }
+                    Err(error) if !has_visited => return Err(with_page_token(error, partition)),
+                    Err(_) => return Ok(format!("{partition}/{from_ticket}")),
                 };
                 for packed in export.delayed {
-                    let events = summaries(partition, packed).map_err(|error| corrupt(error.to_string()))?;
+                    let events = unpack(partition, packed).map_err(|error| corrupt(error.to_string()))?;
                     // An export has whole batches.
                     for event in events.into_iter().filter(|event| event.ticket >= from_ticket) {
-                        if page.events.len() == events_max as usize || bytes >= PAGE_BYTES {
-                            page.next_page_token = format!("{partition}/{}", event.ticket);
-                            return Ok(page);
+                        let ticket = event.ticket;
+                        if visit(event).is_break() {
+                            return Ok(format!("{partition}/{ticket}"));
                         }
-                        bytes += event.encoded_len();
-                        page.events.push(event);
+                        has_visited = true;
                     }
                 }
                 (partition, from_ticket) = match export.next_ticket {
@@ -73,7 +107,7 @@ impl ScheduleAdmin {
                     None => (partition + 1, 0),
                 };
             }
-            Ok(page)
+            Ok(String::new())
         })
     }
 
@@ -134,23 +168,21 @@ fn parse_page_token(token: &str) -> Result<(u32, u64), v1::Error> {
     parsed.ok_or_else(|| invalid("page_token is invalid; pass the next_page_token of the previous page"))
 }
 
-/// Describes the events of an exported batch, whose offsets are tickets and whose log time is the delivery time.
-fn summaries(partition: u32, packed: Bytes) -> Result<Vec<v1::DelayedEvent>, BatchError> {
+/// Returns the events of an exported batch, whose offsets are tickets and whose log time is the delivery time.
+fn unpack(partition: u32, packed: Bytes) -> Result<Vec<WaitingEvent>, BatchError> {
     let batch = Batch::parse(packed)?;
     let header = batch.header();
-    let mut events = Vec::new();
-    for (index, record) in batch.records()? {
+    let waiting = batch.records()?.map(|(index, record)| WaitingEvent {
+        partition,
+        ticket: header.base_offset + u64::from(index),
+        deliver_at_ms: header.log_time_ms,
         // A record that is not an event is still listed, so that it can be cancelled.
-        let event = v1::Event::decode(record).unwrap_or_default();
-        events.push(v1::DelayedEvent {
-            partition,
-            ticket: header.base_offset + u64::from(index),
-            deliver_at_ms: header.log_time_ms,
-            key: Bytes::copy_from_slice(&event.key),
-            id: event.id,
-            source: event.source,
-            r#type: event.r#type,
-        });
-    }
-    Ok(events)
+        event: v1::Event::decode(record).unwrap_or_default(),
+    });
+    Ok(waiting.collect())
+}
+
+fn summary(WaitingEvent { partition, ticket, deliver_at_ms, event }: WaitingEvent) -> v1::DelayedEvent {
+    let v1::Event { key, id, source, r#type, .. } = event;
+    v1::DelayedEvent { partition, ticket, deliver_at_ms, key: Bytes::copy_from_slice(&key), id, source, r#type }
 }

@@ -67,6 +67,7 @@ impl backend::ClusterBackend for Fake {
 
     fn explain<'a>(
         &'a self,
+        _: &'a weft_cluster_registry::view::ClusterView,
         request: &'a v1::ListDecisionsRequest,
     ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, v1::Error>> {
         let now = vec![format!("{} is well", request.about)];

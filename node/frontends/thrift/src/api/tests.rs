@@ -99,6 +99,7 @@ impl cluster::ClusterBackend for StubBackend {
 
     fn explain<'a>(
         &'a self,
+        _: &'a weft_cluster_registry::view::ClusterView,
         _: &'a v1::ListDecisionsRequest,
     ) -> BoxFuture<'a, Result<v1::ListDecisionsResponse, Error>> {
         Box::pin(async { Ok(v1::ListDecisionsResponse::default()) })
