@@ -4,7 +4,7 @@
 mod certificates;
 mod identity;
 mod instances;
-mod jwt;
+pub(crate) mod jwt;
 mod kafka;
 mod login;
 mod matrix;

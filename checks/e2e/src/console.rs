@@ -61,7 +61,7 @@ async fn check(
     // Keep an observer connected while the pages are visited.
     let _observer = client.subscriber("orders").name("dashboard").observe().await.context("observe")?;
 
-    let pictures = std::env::current_exe().context("find this executable")?.with_file_name("../console-pages");
+    let pictures = pictures()?;
     let chromium = text(&chromium)?;
     let pictures = text(&pictures)?;
     let broken = how.map(|how| format!("{how:?}").to_lowercase()).unwrap_or_default();
@@ -80,7 +80,12 @@ async fn check(
     Ok(())
 }
 
-fn text(path: &Path) -> Result<&str> {
+/// Returns the directory for screenshots.
+pub(crate) fn pictures() -> Result<PathBuf> {
+    Ok(std::env::current_exe().context("find this executable")?.with_file_name("../console-pages"))
+}
+
+pub(crate) fn text(path: &Path) -> Result<&str> {
     path.to_str().context("the path is not UTF-8")
 }
 

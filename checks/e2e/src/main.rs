@@ -21,6 +21,7 @@ mod backup;
 mod behaviour;
 mod command_line;
 mod console;
+mod console_faults;
 mod containers;
 mod deployment;
 mod durable_calls;
@@ -122,6 +123,8 @@ enum Check {
     Stories(examples::Args),
     /// Every page of the console and its user actions, in headless Chromium.
     Console(console::Args),
+    /// The console over TLS with access control: repeated and stale actions, long lists, audit records, and lost nodes.
+    ConsoleFaults,
     /// Metrics, dashboards, alerts, traces and `weft check`, before and after a node is killed.
     Observe(observe::Args),
     /// A rolling replacement of three containers under load, without client errors.
@@ -185,6 +188,7 @@ async fn main() -> ExitCode {
         Check::BackupMinio => backup::minio::run().await.print(),
         Check::Stories(args) => examples::run(args).print(),
         Check::Console(args) => console::run(args).await.print(),
+        Check::ConsoleFaults => console_faults::run().await.print(),
         Check::Observe(args) => observe::run(args).await.print(),
         Check::Containers(args) => containers::run(args).await.print(),
         Check::Limits(args) => limits::run(args).await.print(),

@@ -11,7 +11,7 @@ pub(crate) fn run(checks: &[String]) -> Report {
     let is_wanted = |name: &str| checks.is_empty() || checks.iter().any(|check| check == name);
     let mut report = harness::report("tools", None::<()>);
     let results = [
-        is_wanted("console").then(|| console::chromium(&mut report).map(drop)),
+        (is_wanted("console") || is_wanted("console-faults")).then(|| console::chromium(&mut report).map(drop)),
         is_wanted("observe").then(|| observe::prometheus::find(&mut report).map(drop)),
         is_wanted("backup-minio").then(|| backup::minio::server::install().map(drop)),
         Some(install_packages(&mut report, is_wanted)),
@@ -25,8 +25,12 @@ pub(crate) fn run(checks: &[String]) -> Report {
 fn install_packages(report: &mut Report, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
     let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
     python.node_tools(&[])?;
-    for (check, packages) in [("console", &console::PACKAGES[..]), ("http", &http::PACKAGES), ("json", &json::PACKAGES)]
-    {
+    for (check, packages) in [
+        ("console", &console::PACKAGES[..]),
+        ("console-faults", &console::PACKAGES),
+        ("http", &http::PACKAGES),
+        ("json", &json::PACKAGES),
+    ] {
         if is_wanted(check) {
             python.node_tools(packages)?;
         }

@@ -172,7 +172,7 @@ pub(super) const AREAS: &[Area] = &[
         ..NONE
     },
     Area { paths: &["node/telemetry"], checks: &["observe", "faults --only why"], ..NONE },
-    Area { paths: &["node/console"], checks: &["console"], ..NONE },
+    Area { paths: &["node/console"], checks: &["console", "console-faults"], ..NONE },
     Area { paths: &["kubernetes"], checks: &[KUBERNETES], ..NONE },
     Area { paths: &["node"], scenarios: "drain edges", seeds: true, checks: &["command-line", "observe"], ..NONE },
     // Code that everything uses.

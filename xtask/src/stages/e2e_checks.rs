@@ -42,7 +42,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks that need only the dev build. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 28] = [
+pub(super) const CHECKS: [Check; 29] = [
     Check::new(
         "stories",
         Light,
@@ -110,6 +110,7 @@ pub(super) const CHECKS: [Check; 28] = [
             ("label", "wide, light: accessibility"),
         ],
     ),
+    Check::new("console-faults", Heavy, &[]).in_module("console_faults"),
     Check::new(
         "thrift",
         Heavy,

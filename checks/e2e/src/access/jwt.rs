@@ -18,7 +18,7 @@ const ISSUER: &str = "https://id.shop.example";
 const CHANGED_MAX: Duration = Duration::from_secs(60);
 
 /// The identity provider: its JWKS file and its signing key.
-pub(super) struct Provider {
+pub(crate) struct Provider {
     file: PathBuf,
     id: u8,
     key: Ed25519KeyPair,
@@ -26,14 +26,14 @@ pub(super) struct Provider {
 
 impl Provider {
     /// Creates a provider whose JWKS file is in this directory.
-    pub(super) fn new(directory: &Path) -> Result<Provider> {
+    pub(crate) fn new(directory: &Path) -> Result<Provider> {
         let mut provider = Provider { file: directory.join("keys.json"), id: 1, key: pair(1)? };
         provider.sign_with(1)?;
         Ok(provider)
     }
 
     /// Returns the nodes' JWT settings as environment variables.
-    pub(super) fn variables(&self) -> Result<[(&str, &str); 4]> {
+    pub(crate) fn variables(&self) -> Result<[(&str, &str); 4]> {
         Ok([
             ("WEFT_ACCESS__JWT__JWKS", self.file.to_str().context("the path is not UTF-8")?),
             ("WEFT_ACCESS__JWT__ISSUER", ISSUER),
@@ -51,7 +51,7 @@ impl Provider {
     }
 
     /// Returns a token for `dana`, a member of the readers' group, with these overrides of its header and claims.
-    fn token(&self, header: Value, claims: Value, ttl: Duration) -> Result<String> {
+    pub(crate) fn token(&self, header: Value, claims: Value, ttl: Duration) -> Result<String> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let exp = (now + ttl).as_secs_f64();
         let own = json!({"iss": ISSUER, "aud": "weft", "sub": "dana", "groups": ["Domain Readers"], "exp": exp});
