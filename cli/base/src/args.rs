@@ -302,9 +302,9 @@ pub enum Command {
         #[arg(long, value_name = "TIME", env = "PRE_STOP_WAIT", default_value = "0s", value_parser = parse_time)]
         wait: Duration,
     },
-    /// Generate the cluster CA and the admin token as Kubernetes Secrets.
+    /// Generate the CAs, the admin token and the ports' certificate as Kubernetes Secrets.
     ///
-    /// Creates them in the namespace of the pod that it runs in. Never changes an existing Secret.
+    /// Creates them in the namespace of the pod that it runs in. Replaces only the certificate.
     CreateSecrets(CreateSecrets),
     /// Apply the ObjectSets of the Kubernetes cluster.
     ///

@@ -45,31 +45,36 @@ certificates:
   # Validity of node certificates, in days. Every new pod gets a new certificate.
   nodeDays: 3650
 
-# TLS on the client and admin ports. docs/deploy/kubernetes.md lists the names that the certificate needs.
+# tls.enabled, access.enforce and agents.enabled default to null: a new release has all three, and an existing one keeps its own.
+
+# TLS on the client and admin ports.
 tls:
-  # Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager creates it. Nodes load changes within minutes.
-  # If empty, these ports use plaintext.
+  # With false, these ports use plaintext.
+  enabled: null
+  # Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager creates it. docs/deploy/kubernetes.md lists the names that
+  # it needs. If empty, the chart generates a CA, and a certificate that it renews every month.
   secretName: ""
   # Also accept plaintext connections, while you migrate clients to TLS. Never applies to the port of kafka.external.
   plain: false
 
 # Access control; see docs/security/authentication.md.
 access:
-  # Require clients to authenticate, and restrict them to the permissions of their roles.
-  enforce: false
+  # Require clients to authenticate, and restrict them to the permissions of their roles. With false, every client is an
+  # administrator.
+  enforce: null
   # Name of a Secret whose key `token` holds an admin token from `weft token generate`. If empty, the chart generates a token
   # once and keeps it, even after an uninstall.
   tokenSecret: ""
 
 # Pods with an agent; see docs/deploy/sidecar-injection.md.
 agents:
-  # Enable service discovery, accept ServiceAccount tokens, and admit these pods from all namespaces. Requires tls.secretName
-  # and access.enforce.
-  enabled: false
+  # Enable service discovery, accept ServiceAccount tokens, and admit these pods from all namespaces. Requires TLS and
+  # access control.
+  enabled: null
   # Namespaces whose pods may call the strict services of their own namespace. Each gets the role `workloads-NAMESPACE`.
   namespaces: []
   # Whether to add agents to the new pods of namespaces with the label weft.dev/inject. With null, it is on unless
-  # config.kubernetes.namespaces is set.
+  # config.kubernetes.namespaces is set, or another release has the webhook.
   webhook: null
   # The image of those agents, and its pull secrets in the pods' namespaces. They default to those of the nodes.
   image: ""
@@ -123,7 +128,7 @@ apply:
   waitSeconds: 240
   # Additional environment variables, such as the WEBHOOK_* variables of handlers.
   extraEnv: []
-  # Annotations of the pods of this Job and of the one that generates Secrets, for example to disable sidecar injection.
+  # Annotations of the pods of this Job and of those that generate Secrets, for example to disable sidecar injection.
   podAnnotations: {}
 
 # Lets teams declare the objects of their namespaces; see docs/reference/object-sets.md.
@@ -218,10 +223,10 @@ kafka:
   # A further Service for Kafka clients outside Kubernetes, which see the cluster as one broker.
   external:
     # The host:port at which those clients reach the Service, such as kafka.example.com:9094. If empty, there is no such
-    # Service. Requires access.enforce, and a certificate that lists the host.
+    # Service. Requires access control, and a certificate that lists the host, as the generated one does.
     address: ""
     tls:
-      # Name of a kubernetes.io/tls Secret for this port alone, such as one from a public CA. Defaults to tls.secretName.
+      # Name of a kubernetes.io/tls Secret for this port alone, such as one from a public CA. Defaults to that of `tls`.
       secretName: ""
     # LoadBalancer or NodePort, which listen on the port in `address`, or ClusterIP behind a TCP gateway.
     type: LoadBalancer

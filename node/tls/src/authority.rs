@@ -81,8 +81,17 @@ impl Authority {
     /// # Errors
     /// Fails if a file is missing or is not PEM, if the certificate is not a CA's, or if the key does not match it.
     pub fn load(disk: &dyn Disk, cert: &Path, key: &Path) -> Result<Authority, PkiError> {
-        let cert_pem = read_pem(disk, cert, HINT)?;
-        let key_pair = KeyPair::from_pem(&read_pem(disk, key, HINT)?)
+        let pem = IssuedCertificate { cert_pem: read_pem(disk, cert, HINT)?, key_pem: read_pem(disk, key, HINT)? };
+        Authority::parse(pem, cert, key)
+    }
+
+    /// Like [`Authority::load`], for the files' contents. `cert` and `key` name them in errors.
+    ///
+    /// # Errors
+    /// As for [`Authority::load`].
+    pub fn parse(pem: IssuedCertificate, cert: &Path, key: &Path) -> Result<Authority, PkiError> {
+        let IssuedCertificate { cert_pem, key_pem } = pem;
+        let key_pair = KeyPair::from_pem(&key_pem)
             .map_err(|error| file_error(key, format!("contains no usable PEM private key: {error}")))?;
         let parsed = CertificateDer::from_pem_slice(cert_pem.as_bytes())
             .map_err(|error| file_error(cert, format!("contains no PEM certificate: {error}")))?;

@@ -181,7 +181,7 @@ rejects an environment variable that is listed twice. */}}
 
 {{- if (.Values.agents).enabled -}}
 {{- if not (and .Values.tls.secretName .Values.access.enforce) -}}
-{{- fail "agents.enabled admits pods from all namespaces, but TLS or access control is off: set tls.secretName and access.enforce" -}}
+{{- fail "agents.enabled admits pods from all namespaces, but TLS or access control is off: set tls.enabled and access.enforce to true" -}}
 {{- end -}}
 {{- $_ := set $config "access.service_accounts" true -}}
 {{- $_ := set $config "kubernetes.services" true -}}
@@ -214,12 +214,9 @@ rejects an environment variable that is listed twice. */}}
 {{- toJson $config -}}
 {{- end -}}
 
-{{/* The webhook's port, or nothing if it is disabled. Private GKE clusters let the API server reach only this port and 443.
-By default, a release that is confined to some namespaces has no webhook, and so needs no cluster-wide permission. */}}
+{{/* The webhook's port, or nothing if it is disabled. Private GKE clusters let the API server reach only this port and 443. */}}
 {{- define "weft.webhookPort" -}}
-{{- $agents := default dict .Values.agents -}}
-{{- $isWanted := ternary $agents.webhook (empty (.Values.config.kubernetes).namespaces) (kindIs "bool" $agents.webhook) -}}
-{{- if and $agents.enabled $isWanted }}10250{{ end -}}
+{{- if and .Values.agents.enabled .Values.agents.webhook }}10250{{ end -}}
 {{- end -}}
 
 {{- define "weft.webhookName" -}}
@@ -292,7 +289,7 @@ By default, a release that is confined to some namespaces has no webhook, and so
 {{- else if hasKey $config "load_balancer" -}}
 {{- fail "kafka.external.address and config.kafka.load_balancer conflict: remove config.kafka.load_balancer" -}}
 {{- else if not (or (and (or .Values.tls.secretName (include "weft.kafkaExternalSecret" .)) .Values.access.enforce) (.Values.config.api).insecure) -}}
-{{- fail "kafka.external.address opens the cluster to clients outside Kubernetes, but TLS or access control is off. Set access.enforce and either tls.secretName or kafka.external.tls.secretName, or set config.api.insecure=true on a trusted network" -}}
+{{- fail "kafka.external.address opens the cluster to clients outside Kubernetes, but TLS or access control is off. Set access.enforce and either tls.enabled or kafka.external.tls.secretName, or set config.api.insecure=true on a trusted network" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

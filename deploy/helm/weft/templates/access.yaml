@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- define "weft.policyRules" -}}
 # Nodes apply NetworkPolicies to the calls of agents. In a Role, the last rule covers only the Role's own namespace.
 - apiGroups: [networking.k8s.io]

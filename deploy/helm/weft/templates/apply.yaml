@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- /* `helm upgrade --reuse-values` does not fill in values that an earlier chart lacked. */}}
 {{- $apply := default dict .Values.apply }}
 {{- if and $apply.deleteTopics (not $apply.prune) }}

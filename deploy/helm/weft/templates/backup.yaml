@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- if .Values.backup.to }}
 {{- /* `helm upgrade --reuse-values` does not fill in values that an earlier chart lacked. */}}
 {{- $account := default dict .Values.backup.serviceAccount }}

@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- if ((.Values.agents).cni).enabled }}
 {{- if not .Values.agents.enabled }}
 {{- fail "agents.cni.enabled has no effect without agents.enabled: set both or neither" }}

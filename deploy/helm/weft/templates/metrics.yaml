@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- with .Values.metrics.serviceMonitor }}
 {{- if .enabled }}
 apiVersion: monitoring.coreos.com/v1

@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -45,15 +46,6 @@ spec:
     - ports:
         - {port: kafka-external, protocol: TCP}
     {{- end }}
-    {{- if (.Values.agents).enabled }}
-    - ports:
-        - {port: clients, protocol: TCP}
-      from:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels:
-              weft.dev/agent: "true"
-    {{- end }}
     {{- if include "weft.webhookPort" . }}
     # A managed API server is not a pod, so this rule admits all peers.
     - ports:
@@ -68,4 +60,29 @@ spec:
         - {port: admin, protocol: TCP}
       from: {{- toYaml . | nindent 8 }}
     {{- end }}
+{{- if .Values.agents.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "weft.fullname" . }}-agents
+  labels: {{- include "weft.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "weft.selector" . | nindent 6 }}
+      {{- if hasKey .Values.derived.assumed "agents.enabled" }}
+      # A tool that ignores hooks may apply this to an open cluster, whose pods must not admit all namespaces.
+      weft.dev/serves-agents: "true"
+      {{- end }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - {port: clients, protocol: TCP}
+      from:
+        - namespaceSelector: {}
+          podSelector:
+            matchLabels:
+              weft.dev/agent: "true"
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- if (.Values.objectSets).enabled }}
 {{- $name := printf "%s-controller" (include "weft.fullname" .) }}
 {{- $global := printf "%s-%s" .Release.Namespace $name }}

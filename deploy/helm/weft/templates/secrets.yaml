@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- /* A hook generates the Secrets, so that every rendering is the same. Volumes outlive the release and still need them, so an
 uninstall keeps them. */}}
 {{- $generated := dict }}
@@ -28,8 +29,20 @@ data: {{- toYaml $kept.data | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{- define "weft.secretsHook" -}}
-name: {{ include "weft.fullname" . }}-secrets
+{{- if .Values.derived.generatesCertificate }}
+{{- $flags = concat $flags (include "weft.certificateFlags" . | fromJsonArray) }}
+{{- end }}
+{{- range $value, $variable := .Values.derived.assumed }}
+{{- $flags = append $flags (printf "--assumed=%s=%s" $value $variable) }}
+{{- end }}
+{{- if .Values.derived.assumed }}
+{{- $flags = append $flags (printf "--stateful-set=%s" (include "weft.fullname" .)) }}
+{{- end }}
+{{- if .Values.derived.assumesOnlyWebhook }}
+{{- $flags = append $flags (printf "--only-webhook=%s" (include "weft.webhookName" .)) }}
+{{- end }}
+
+{{- define "weft.hookMetadata" -}}
 labels: {{- include "weft.labels" . | nindent 2 }}
 annotations:
   helm.sh/hook: pre-install,pre-upgrade
@@ -40,52 +53,67 @@ annotations:
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {{- include "weft.secretsHook" . | nindent 2 }}
+metadata:
+  name: {{ $name }}
+  {{- include "weft.hookMetadata" . | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {{- include "weft.secretsHook" . | nindent 2 }}
+metadata:
+  name: {{ $name }}
+  {{- include "weft.hookMetadata" . | nindent 2 }}
 rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
+  {{- if .Values.derived.generatesCertificate }}
+  {{- include "weft.certificateRules" . | nindent 2 }}
+  {{- end }}
+  {{- if .Values.derived.assumed }}
+  - apiGroups: [apps]
+    resources: [statefulsets, controllerrevisions]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames: [{{ include "weft.fullname" . }}-0]
+    verbs: [get]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {{- include "weft.secretsHook" . | nindent 2 }}
+metadata:
+  name: {{ $name }}
+  {{- include "weft.hookMetadata" . | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }}}
+{{- if .Values.derived.assumesOnlyWebhook }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ .Release.Namespace }}-{{ $name }}
+  {{- include "weft.hookMetadata" . | nindent 2 }}
+rules:
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [mutatingwebhookconfigurations]
+    verbs: [list]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ .Release.Namespace }}-{{ $name }}
+  {{- include "weft.hookMetadata" . | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ .Release.Namespace }}-{{ $name }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }}}
+{{- end }}
 ---
 apiVersion: batch/v1
 kind: Job
-metadata: {{- include "weft.secretsHook" . | nindent 2 }}
+metadata:
+  name: {{ $name }}
+  {{- include "weft.hookMetadata" . | nindent 2 }}
     helm.sh/hook-weight: "1"
-spec:
-  backoffLimit: 4
-  template:
-    {{- with (.Values.apply).podAnnotations }}
-    metadata:
-      annotations: {{- toYaml . | nindent 8 }}
-    {{- end }}
-    spec:
-      restartPolicy: Never
-      serviceAccountName: {{ $name }}
-      enableServiceLinks: false
-      securityContext: {{- include "weft.podSecurity" . | nindent 8 }}
-      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" }}
-      {{- with get $.Values $key }}
-      {{ $key }}: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- end }}
-      containers:
-        - name: secrets
-          image: {{ include "weft.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: {{ prepend $flags "create-secrets" | toJson }}
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext: {{- include "weft.containerSecurity" . | nindent 12 }}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-            limits: {memory: 128Mi}
+spec: {{- include "weft.secretsJob" (dict "root" . "account" $name "flags" $flags) | nindent 2 }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 # Headless Service for peer discovery and the pods' DNS names.
 apiVersion: v1
 kind: Service

@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- $name := include "weft.fullname" . }}
 {{- $own := ternary "https://localhost" "127.0.0.1" (not (empty .Values.tls.secretName)) }}
 {{- $isIPv6 := eq (default "IPv4" .Values.ipFamily) "IPv6" }}
@@ -49,6 +50,9 @@ spec:
     metadata:
       labels:
         {{- include "weft.selector" . | nindent 8 }}
+        {{- if .Values.agents.enabled }}
+        weft.dev/serves-agents: "true"
+        {{- end }}
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
@@ -163,7 +167,7 @@ spec:
             {{- end }}
             {{- if not (or (and .Values.tls.secretName .Values.access.enforce) (hasKey (default dict .Values.config.api) "insecure")) }}
             {{- if not .Values.networkPolicy.enabled }}
-            {{- fail "networkPolicy.enabled is false and TLS or access control is off, so the cluster would be unprotected. Set tls.secretName and access.enforce, or set config.api.insecure=true on a trusted network" }}
+            {{- fail "networkPolicy.enabled is false and TLS or access control is off, so the cluster would be unprotected. Set tls.enabled and access.enforce to true, or set config.api.insecure=true on a trusted network" }}
             {{- end }}
             # Without both TLS and access control, the cluster relies on the NetworkPolicy.
             - {name: WEFT_API__INSECURE, value: "true"}

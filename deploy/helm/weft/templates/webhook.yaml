@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 {{- define "weft.namespaceRules" -}}
 # Server-side apply creates and updates this one ConfigMap, which has the client CA.
 - apiGroups: [""]

@@ -1,3 +1,4 @@
+{{- include "weft.resolveDefaults" . -}}
 apiVersion: v1
 kind: Pod
 metadata:
