@@ -69,7 +69,7 @@ pub(crate) fn verify() -> Result<()> {
     run(Command::new(&weft).arg("--version"))?;
     // Without HOME, a user who is not in /etc/passwd must not be looked up in the other sources of /etc/nsswitch.conf.
     run(Command::new("unshare").args(["--map-user=54321", "env", "-i"]).arg(&weft).args(["context", "list"]))?;
-    for name in ["weft.service", "weft-agent.service"] {
+    for name in ["weft.service", "weft-agent.service", "weft-agent-rules.service"] {
         // systemd checks that the unit's executable exists, so the unit must point to the unpacked one.
         let unit = directory.join("usr/lib/systemd/system").join(name);
         let text = fs::read_to_string(&unit).with_context(|| format!("read the package's {name}"))?;
@@ -91,6 +91,7 @@ fn files(weft: &[u8], pages: &Pages, root: &Path) -> Result<Vec<File>> {
         File::new("usr/lib/systemd/system/weft.service", 0o644, read("deploy/weft.service")?),
         File::new("etc/default/weft-agent", 0o644, read("deploy/deb/weft-agent.default")?),
         File::new("usr/lib/systemd/system/weft-agent.service", 0o644, read("deploy/weft-agent.service")?),
+        File::new("usr/lib/systemd/system/weft-agent-rules.service", 0o644, read("deploy/weft-agent-rules.service")?),
         File::new("usr/lib/sysusers.d/weft.conf", 0o644, read("deploy/deb/sysusers.conf")?),
         File::new("usr/share/doc/weft/copyright", 0o644, read("deploy/deb/copyright")?),
         File::new("usr/share/doc/weft/changelog.gz", 0o644, compressed(&read("CHANGELOG.md")?)?),
@@ -240,5 +241,11 @@ mod tests {
         assert!(unit.contains("\nUser=weft\n") && text("usr/lib/sysusers.d/weft.conf").contains("\nu weft "));
         assert!(text("usr/lib/systemd/system/weft-agent.service").contains("\nUser=weft-agent\n"));
         assert!(text("usr/lib/sysusers.d/weft.conf").contains("\nu weft-agent "));
+        // Served ports are closed before the network is up, and again after each start of the firewall.
+        let rules = text("usr/lib/systemd/system/weft-agent-rules.service");
+        for line in ["\nBefore=network-pre.target ", "\nPartOf=nftables.service\n", "\nWantedBy=nftables.service\n"] {
+            assert!(rules.contains(line), "{line}");
+        }
+        assert!(text("usr/lib/systemd/system/weft-agent.service").contains("\nAlso=weft-agent-rules.service\n"));
     }
 }

@@ -49,7 +49,8 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         return rules::commands(&args, user).iter().try_for_each(|rule| output.line(format_args!("{rule}")));
     }
     if let Some(user) = args.pod.install_rules {
-        return rules::install(&args, user);
+        let capture = if args.pod.incoming_only { None } else { args.capture };
+        return rules::install(&args::Agent { capture, ..args }, user);
     }
     if let Some(ip) = args.pod.pod_ip.filter(|_| args.pod.deregister) {
         return pod::deregister(ip).await;
