@@ -61,7 +61,8 @@ func WithIgnoreRedirects() Option { return func(c *clientConfig) { c.ignoresRedi
 // Defaults to WEFT_ZONE.
 func WithZone(zone string) Option { return func(c *clientConfig) { c.zone = zone } }
 
-// WithNamespace sets the namespace of topics and services. Defaults to "default".
+// WithNamespace sets the namespace of topics and services. Defaults to that of the client's agent, or else to
+// "default".
 func WithNamespace(name string) Option { return func(c *clientConfig) { c.namespace = name } }
 
 // WithToken sets the authentication token. Defaults to WEFT_TOKEN.

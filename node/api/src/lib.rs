@@ -41,3 +41,12 @@ pub use write_timeout::WriteTimeoutWaiver;
 pub fn caller<T>(request: &tonic::Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_else(Caller::anonymous)
 }
+
+/// Returns the namespace for a request to Weft's API that names none: that of the caller's agent, which the listener has put into
+/// `headers`. Without an agent it is empty, which means `default`.
+pub fn agent_namespace<'a>(caller: Option<&Caller>, headers: &'a http::HeaderMap) -> &'a str {
+    if !caller.is_some_and(|caller| caller.has_agent) {
+        return "";
+    }
+    headers.get("weft-namespace").and_then(|namespace| namespace.to_str().ok()).unwrap_or_default()
+}

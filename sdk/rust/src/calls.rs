@@ -91,7 +91,7 @@ impl Calls {
     /// ```
     pub async fn submit_request(&self, mut request: SubmitCallRequest) -> Result<QueuedCall, Error> {
         if request.namespace.is_empty() {
-            request.namespace = self.client.namespace().to_owned();
+            request.namespace = self.client.configured_namespace().to_owned();
         }
         let has_key_header = request.headers.keys().any(|name| name.eq_ignore_ascii_case("idempotency-key"));
         if request.idempotency_key.is_empty() && !has_key_header {
@@ -156,7 +156,7 @@ impl Calls {
     ///
     /// `PermissionDenied` unless the caller administers the cluster.
     pub async fn list_failed(&self, service: &str) -> Result<Vec<FailedCall>, Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let mut request = ListFailedCallsRequest { service: service.to_owned(), namespace, page_token: String::new() };
         let mut calls = Vec::new();
         loop {

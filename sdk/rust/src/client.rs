@@ -256,7 +256,7 @@ impl Client {
         events.iter_mut().for_each(|event| telemetry::inject(event, None));
         let count = events.len() as u64;
         let began = Instant::now();
-        let namespace = self.namespace().to_owned();
+        let namespace = self.configured_namespace().to_owned();
         let request =
             PublishRequest { topic: topic.to_owned(), namespace, ack: ack.into(), events, ..PublishRequest::default() };
         let response = self
@@ -339,8 +339,13 @@ impl Client {
         Some(text)
     }
 
-    /// Returns this client's namespace.
+    /// Returns the configured namespace, or `default`. Through an agent, a client without one uses the agent's.
     pub fn namespace(&self) -> &str {
+        if self.inner.namespace.is_empty() { "default" } else { &self.inner.namespace }
+    }
+
+    /// Returns the namespace that requests name. If it is empty, the node chooses.
+    pub(crate) fn configured_namespace(&self) -> &str {
         &self.inner.namespace
     }
 

@@ -133,7 +133,7 @@ impl Cluster {
     /// - `NotFound` if the subject does not exist.
     /// - `InvalidArgument` if `about` is ambiguous.
     pub async fn decisions(&self, about: &str, since_ms: i64) -> Result<ListDecisionsResponse, Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let request = ListDecisionsRequest { about: about.to_owned(), namespace, since_ms };
         self.client
             .rpc("list decisions", request, |channel, request| async move {

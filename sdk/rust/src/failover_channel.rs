@@ -59,8 +59,10 @@ impl Service<Request<Body>> for FailoverChannel {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let client = self.client.clone();
         Box::pin(async move {
-            let namespace = HeaderValue::from_str(client.namespace())?;
-            request.headers_mut().entry(NAMESPACE_HEADER).or_insert(namespace);
+            let namespace = HeaderValue::from_str(client.configured_namespace())?;
+            if !namespace.is_empty() {
+                request.headers_mut().entry(NAMESPACE_HEADER).or_insert(namespace);
+            }
             let (head, body) = request.into_parts();
             let body = PeekedBody::new(body);
             for tries in 0..REPEATS_MAX {

@@ -52,7 +52,8 @@ impl Groups {
     /// `UnknownTopic` if the topic does not exist.
     pub async fn list(&self, topic: Option<&str>) -> Result<Vec<Group>, Error> {
         let topic = topic.unwrap_or_default().to_owned();
-        let request = ListGroupsRequest { namespace: self.client.namespace().to_owned(), topic, ..Default::default() };
+        let request =
+            ListGroupsRequest { namespace: self.client.configured_namespace().to_owned(), topic, ..Default::default() };
         let response = self
             .client
             .rpc("list groups", request, |channel, request| async move {
@@ -69,7 +70,7 @@ impl Groups {
     /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn describe(&self, topic: &str, group: &str) -> Result<GroupDescription, Error> {
         let topic = topic.to_owned();
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let group = group.to_owned();
         let request = DescribeGroupRequest { topic, namespace, group };
         self.client
@@ -95,7 +96,7 @@ impl Groups {
     ) -> Result<Vec<GroupFlow>, Error> {
         let request = DescribeFlowRequest {
             topic: topic.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             group: group.unwrap_or_default().to_owned(),
             response_ms: response.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX)),
         };
@@ -146,7 +147,7 @@ impl Groups {
             _ => return Err(Error::invalid("a group must start at the earliest event or now")),
         };
         let topic = topic.to_owned();
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let group = group.to_owned();
         let start = start.into();
         let settings = Some(settings);
@@ -181,7 +182,7 @@ impl Groups {
         widen_only: bool,
     ) -> Result<Group, Error> {
         let topic = topic.to_owned();
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let group = group.to_owned();
         let request = ConfigureGroupRequest { topic, namespace, group, settings: Some(settings), widen_only };
         self.client
@@ -214,7 +215,7 @@ impl Groups {
     /// ```
     pub async fn pending(&self, mut request: ListPendingEventsRequest) -> Result<ListPendingEventsResponse, Error> {
         if request.namespace.is_empty() {
-            request.namespace = self.client.namespace().to_owned();
+            request.namespace = self.client.configured_namespace().to_owned();
         }
         self.client
             .rpc("list pending events", request, |channel, request| async move {
@@ -316,7 +317,7 @@ impl Groups {
             }
         };
         let topic = topic.to_owned();
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let group = group.to_owned();
         let request = SeekGroupRequest { topic, namespace, group, partition, to: to.into(), offset, time_ms };
         let response = self
@@ -343,7 +344,7 @@ impl Groups {
         };
         let request = SettleEventsRequest {
             topic: topic.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             group: group.to_owned(),
             ranges: events.iter().map(range).collect(),
             settlement: settlement.into(),
@@ -364,7 +365,7 @@ impl Groups {
     /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn delete(&self, topic: &str, group: &str) -> Result<(), Error> {
         let topic = topic.to_owned();
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let group = group.to_owned();
         let request = DeleteGroupRequest { topic, namespace, group };
         self.client

@@ -114,7 +114,7 @@ impl Handlers {
         };
         let request = BindHandlerRequest {
             topic: topic.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             group: group.to_owned(),
             service: service.to_owned(),
             method: method.to_owned(),
@@ -137,7 +137,7 @@ impl Handlers {
     /// `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn unbind(&self, topic: &str, group: &str) -> Result<(), Error> {
         let topic = topic.to_owned();
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let group = group.to_owned();
         let request = UnbindHandlerRequest { topic, namespace, group };
         self.client
@@ -154,7 +154,7 @@ impl Handlers {
     ///
     /// `UnknownTopic` if the topic does not exist.
     pub async fn list(&self, topic: Option<&str>) -> Result<Vec<Handler>, Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let topic = topic.unwrap_or_default().to_owned();
         let response = self
             .client

@@ -45,7 +45,7 @@ impl KafkaGroups {
     ///
     /// Fails if any coordinator does not respond.
     pub async fn list(&self) -> Result<Vec<KafkaGroupSummary>, Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let request = ListKafkaGroupsRequest { all_namespaces: namespace == "*", namespace };
         let call =
             |channel, request: ListKafkaGroupsRequest| async move { stub(channel).list_kafka_groups(request).await };
@@ -59,8 +59,10 @@ impl KafkaGroups {
     /// `UnknownGroup`, or `PermissionDenied` without permission to subscribe to any of the group's topics. The offsets of topics
     /// that the caller may not subscribe to are omitted.
     pub async fn describe(&self, group: &str) -> Result<KafkaGroup, Error> {
-        let request =
-            DescribeKafkaGroupRequest { name: group.to_owned(), namespace: self.client.namespace().to_owned() };
+        let request = DescribeKafkaGroupRequest {
+            name: group.to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
+        };
         let call = |channel, request: DescribeKafkaGroupRequest| async move {
             stub(channel).describe_kafka_group(request).await
         };
@@ -73,7 +75,7 @@ impl KafkaGroups {
     ///
     /// `FailedPrecondition` if the group has members. Also `UnknownTopic`, `UnknownPartition` or `PermissionDenied`.
     pub async fn set_offsets(&self, group: &str, offsets: Vec<KafkaGroupOffset>) -> Result<(), Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let request = SetKafkaGroupOffsetsRequest { name: group.to_owned(), namespace, offsets };
         let call = |channel, request: SetKafkaGroupOffsetsRequest| async move {
             stub(channel).set_kafka_group_offsets(request).await
@@ -87,7 +89,10 @@ impl KafkaGroups {
     ///
     /// `FailedPrecondition` if the group has members. Also `UnknownGroup` or `PermissionDenied`.
     pub async fn delete(&self, group: &str) -> Result<(), Error> {
-        let request = DeleteKafkaGroupRequest { name: group.to_owned(), namespace: self.client.namespace().to_owned() };
+        let request = DeleteKafkaGroupRequest {
+            name: group.to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
+        };
         let call =
             |channel, request: DeleteKafkaGroupRequest| async move { stub(channel).delete_kafka_group(request).await };
         self.client.rpc_once("delete a Kafka group", request, call).await.map(drop)

@@ -73,7 +73,7 @@ impl KafkaTransactions {
     }
 
     async fn list(&self, include_idle: bool) -> Result<Vec<KafkaTransaction>, Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let request = ListKafkaTransactionsRequest { all_namespaces: namespace == "*", namespace, include_idle };
         let call = |channel, request: ListKafkaTransactionsRequest| async move {
             stub(channel).list_kafka_transactions(request).await
@@ -82,7 +82,7 @@ impl KafkaTransactions {
     }
 
     async fn request_abort(&self, transactional_id: &str, release: bool) -> Result<(), Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let request =
             AbortKafkaTransactionRequest { transactional_id: transactional_id.to_owned(), namespace, release };
         let call = |channel, request: AbortKafkaTransactionRequest| async move {

@@ -207,7 +207,8 @@ impl KeyValue {
     }
 
     async fn lookup(&self, key: Bytes) -> Result<GetKeyResponse, Error> {
-        let request = GetKeyRequest { topic: self.topic.clone(), namespace: self.client.namespace().to_owned(), key };
+        let request =
+            GetKeyRequest { topic: self.topic.clone(), namespace: self.client.configured_namespace().to_owned(), key };
         let get_key = |channel, request| async move {
             EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).get_key(request).await
         };

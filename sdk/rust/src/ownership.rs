@@ -39,7 +39,7 @@ impl Services {
     pub async fn slots(&self, service: &str, key: Option<&[u8]>) -> Result<DescribeSlotsResponse, Error> {
         let request = DescribeSlotsRequest {
             service: service.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             key: key.map(Bytes::copy_from_slice),
         };
         self.client

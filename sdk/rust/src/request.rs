@@ -82,7 +82,7 @@ impl Client {
         telemetry::inject(&mut event, None);
         let request = RequestEvent {
             topic: topic.to_owned(),
-            namespace: self.namespace().to_owned(),
+            namespace: self.configured_namespace().to_owned(),
             event: Some(event),
             timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1),
             replies_max: count,

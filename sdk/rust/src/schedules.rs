@@ -59,7 +59,7 @@ impl Schedules {
     /// - `FailedPrecondition` if the schedule exists.
     /// - `UnknownTopic` if the topic does not exist.
     pub async fn create(&self, schedule: Schedule) -> Result<Schedule, Error> {
-        let schedule = Schedule { namespace: self.client.namespace().to_owned(), ..schedule };
+        let schedule = Schedule { namespace: self.client.configured_namespace().to_owned(), ..schedule };
         let request = CreateScheduleRequest { schedule: Some(schedule) };
         self.client
             .rpc_once("create a schedule", request, |channel, request| async move {
@@ -87,7 +87,8 @@ impl Schedules {
     }
 
     async fn listing(&self) -> Result<ListSchedulesResponse, Error> {
-        let request = ListSchedulesRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
+        let request =
+            ListSchedulesRequest { namespace: self.client.configured_namespace().to_owned(), ..Default::default() };
         self.client
             .rpc("list schedules", request, |channel, request| async move {
                 SchedulesClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).list_schedules(request).await
@@ -115,7 +116,7 @@ impl Schedules {
     /// `NotFound` if the schedule does not exist.
     pub async fn pause(&self, name: &str, paused: bool) -> Result<Schedule, Error> {
         let name = name.to_owned();
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let request = PauseScheduleRequest { name, namespace, paused };
         self.client
             .rpc("pause a schedule", request, |channel, request| async move {
@@ -187,7 +188,7 @@ impl Schedules {
     pub async fn cancel_id(&self, topic: &str, source: &str, id: &str) -> Result<bool, Error> {
         let request = CancelDelayedEventRequest {
             topic: topic.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             id: id.to_owned(),
             source: source.to_owned(),
         };
@@ -207,7 +208,7 @@ impl Schedules {
     pub async fn delayed(&self, topic: &str, page_token: &str) -> Result<ListDelayedEventsResponse, Error> {
         let request = ListDelayedEventsRequest {
             topic: topic.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             page_size: 0,
             page_token: page_token.to_owned(),
         };
@@ -222,10 +223,15 @@ impl Schedules {
     }
 
     fn named(&self, name: &str) -> ScheduleRequest {
-        ScheduleRequest { name: name.to_owned(), namespace: self.client.namespace().to_owned() }
+        ScheduleRequest { name: name.to_owned(), namespace: self.client.configured_namespace().to_owned() }
     }
 
     fn ticket_of(&self, topic: &str, partition: u32, ticket: u64) -> TicketRequest {
-        TicketRequest { topic: topic.to_owned(), namespace: self.client.namespace().to_owned(), partition, ticket }
+        TicketRequest {
+            topic: topic.to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
+            partition,
+            ticket,
+        }
     }
 }

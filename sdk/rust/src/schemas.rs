@@ -89,7 +89,8 @@ impl Schemas {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Schema>, Error> {
-        let request = ListSchemasRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
+        let request =
+            ListSchemasRequest { namespace: self.client.configured_namespace().to_owned(), ..Default::default() };
         let response = self
             .client
             .rpc("list schemas", request, |channel, request| async move {
@@ -166,6 +167,6 @@ impl Schemas {
 
     /// The names of a topic and of its namespace.
     fn named(&self, topic: &str) -> (String, String) {
-        (topic.to_owned(), self.client.namespace().to_owned())
+        (topic.to_owned(), self.client.configured_namespace().to_owned())
     }
 }

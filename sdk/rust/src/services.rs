@@ -59,7 +59,7 @@ impl Services {
     pub fn instance(&self, service: &str, address: &str) -> InstanceBuilder {
         let request = RegisterInstanceRequest {
             service: service.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             address: address.to_owned(),
             ttl_ms: millis(TTL_DEFAULT),
             ..Default::default()
@@ -73,7 +73,8 @@ impl Services {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Service>, Error> {
-        let request = ListServicesRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
+        let request =
+            ListServicesRequest { namespace: self.client.configured_namespace().to_owned(), ..Default::default() };
         let response = self
             .client
             .rpc("list services", request, |channel, request| async move {
@@ -104,7 +105,7 @@ impl Services {
 
     async fn describe_with(&self, service: &str, with_descriptors: bool) -> Result<ServiceDescription, Error> {
         let service = service.to_owned();
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let request = DescribeServiceRequest { service, namespace, with_descriptors };
         self.client
             .rpc("describe a service", request, |channel, request| async move {
@@ -126,7 +127,7 @@ impl Services {
         // A service without settings disappears with its last instance, so reset all settings.
         let reset = ConfigureServiceRequest {
             service: name,
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             balance: Balance::LeastRequest.into(),
             set_idempotent_methods: true,
             set_call_keys: true,
@@ -184,7 +185,7 @@ impl Services {
         let ServiceSettings { balance, idempotent_methods, call_keys, routes, descriptors, timeout } = settings;
         let request = ConfigureServiceRequest {
             service: service.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             balance: balance.unwrap_or_default().into(),
             set_idempotent_methods: idempotent_methods.is_some(),
             idempotent_methods: idempotent_methods.unwrap_or_default(),
@@ -220,7 +221,7 @@ impl Services {
     pub async fn set_oneway_methods(&self, service: &str, methods: Vec<String>) -> Result<Service, Error> {
         let request = ConfigureServiceRequest {
             service: service.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             oneway_methods: methods,
             set_oneway_methods: true,
             ..Default::default()
@@ -244,7 +245,7 @@ impl Services {
     pub async fn deregister(&self, service: &str, address: &str) -> Result<(), Error> {
         let request = DeregisterInstanceRequest {
             service: service.to_owned(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             address: address.to_owned(),
             ..Default::default()
         };

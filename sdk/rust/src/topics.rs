@@ -119,7 +119,7 @@ impl Topics {
     /// # }
     /// ```
     pub async fn create_from(&self, request: CreateTopicRequest) -> Result<Topic, Error> {
-        let request = CreateTopicRequest { namespace: self.client.namespace().to_owned(), ..request };
+        let request = CreateTopicRequest { namespace: self.client.configured_namespace().to_owned(), ..request };
         let create = |channel, request| async move { TopicsClient::new(channel).create_topic(request).await };
         self.client.rpc_once("create a topic", request, create).await
     }
@@ -216,7 +216,7 @@ impl Topics {
         partition: Option<u32>,
         before: StartAt,
     ) -> Result<Vec<TruncatedPartition>, Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let mut request = TruncateTopicRequest { name: name.into(), namespace, partition, ..Default::default() };
         let truncate = |channel, request| async move { TopicsClient::new(channel).truncate_topic(request).await };
         let response = match before {
@@ -247,7 +247,7 @@ impl Topics {
     ///
     /// `FailedPrecondition` if a replica has one of the events or does not respond.
     pub async fn accept_loss(&self, name: &str, partition: u32, offsets: RangeInclusive<u64>) -> Result<(), Error> {
-        let namespace = self.client.namespace().to_owned();
+        let namespace = self.client.configured_namespace().to_owned();
         let (first_offset, last_offset) = offsets.into_inner();
         let request = AcceptLossRequest { name: name.into(), namespace, partition, first_offset, last_offset };
         let accept = |channel, request| async move { TopicsClient::new(channel).accept_loss(request).await };
@@ -261,7 +261,7 @@ impl Topics {
     /// - `UnknownTopic` if the topic does not exist.
     /// - `InvalidArgument` if a setting is invalid.
     pub async fn change(&self, change: ConfigureTopicRequest) -> Result<Topic, Error> {
-        let request = ConfigureTopicRequest { namespace: self.client.namespace().to_owned(), ..change };
+        let request = ConfigureTopicRequest { namespace: self.client.configured_namespace().to_owned(), ..change };
         let configure = |channel, request| async move { TopicsClient::new(channel).configure_topic(request).await };
         self.client.rpc("configure a topic", request, configure).await
     }
@@ -272,7 +272,8 @@ impl Topics {
     ///
     /// `UnknownTopic` if the topic does not exist.
     pub async fn describe(&self, name: &str) -> Result<TopicDescription, Error> {
-        let request = DescribeTopicRequest { name: name.into(), namespace: self.client.namespace().to_owned() };
+        let request =
+            DescribeTopicRequest { name: name.into(), namespace: self.client.configured_namespace().to_owned() };
         self.client
             .rpc("describe a topic", request, |channel, request| async move {
                 TopicsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).describe_topic(request).await
@@ -286,7 +287,8 @@ impl Topics {
     ///
     /// Only the [common errors](crate#common-errors).
     pub async fn list(&self) -> Result<Vec<Topic>, Error> {
-        let request = ListTopicsRequest { namespace: self.client.namespace().to_owned(), ..Default::default() };
+        let request =
+            ListTopicsRequest { namespace: self.client.configured_namespace().to_owned(), ..Default::default() };
         let response = self
             .client
             .rpc("list topics", request, |channel, request| async move {
@@ -302,7 +304,8 @@ impl Topics {
     ///
     /// `UnknownTopic` if the topic does not exist.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
-        let request = DeleteTopicRequest { name: name.into(), namespace: self.client.namespace().to_owned() };
+        let request =
+            DeleteTopicRequest { name: name.into(), namespace: self.client.configured_namespace().to_owned() };
         self.client
             .rpc_once("delete a topic", request, |channel, request| async move {
                 TopicsClient::new(channel).delete_topic(request).await

@@ -119,7 +119,7 @@ impl Traffic {
 
     fn fill_namespace(&self, namespace: &mut String) {
         if namespace.is_empty() {
-            self.client.namespace().clone_into(namespace);
+            self.client.configured_namespace().clone_into(namespace);
         }
     }
 }

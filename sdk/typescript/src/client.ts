@@ -78,9 +78,9 @@ export class Client {
         this.calls = new CallQueue(connection);
     }
 
-    /** The namespace of the client's topics and services. */
+    /** The configured namespace, or `default`. Through an agent, a client without one uses the agent's. */
     get namespace(): string {
-        return this.connection.settings.namespace;
+        return this.connection.settings.namespace || "default";
     }
 
     /** Whether the client has a live node, for readiness probes. See also the option `onStateChange`. */

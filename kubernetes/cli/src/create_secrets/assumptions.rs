@@ -58,7 +58,9 @@ fn check_first_webhook(registrations: &[MutatingWebhookConfiguration], own: &str
     });
     match of_weft.min_by_key(|registration| registration.creation_timestamp()).map(ResourceExt::name_any) {
         Some(first) if first != own => {
-            bail!("the webhook {first} of another release already injects labelled namespaces: set agents.webhook=false")
+            bail!(
+                "the webhook {first} of another release already injects labelled namespaces: set agents.webhook=false"
+            )
         }
         _ => Ok(()),
     }
@@ -82,7 +84,8 @@ mod tests {
     fn only_the_first_release_gets_the_webhook() {
         let registration = |name: &str, webhook: &str, year: u16| {
             let metadata = json!({"name": name, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
-            let webhook = json!({"name": webhook, "clientConfig": {}, "sideEffects": "None", "admissionReviewVersions": []});
+            let webhook =
+                json!({"name": webhook, "clientConfig": {}, "sideEffects": "None", "admissionReviewVersions": []});
             serde_json::from_value(json!({"metadata": metadata, "webhooks": [webhook]})).unwrap()
         };
         let all: [MutatingWebhookConfiguration; 3] = [

@@ -8,6 +8,8 @@ use weft_durable::{CallReport, DurableCalls};
 use weft_proto::v1;
 use weft_proto::v1::calls_server::{self, CallsServer};
 
+use crate::namespace;
+
 type RpcResult = Result<Response<v1::QueuedCall>, tonic::Status>;
 
 /// Implements `weft.v1.Calls`. Cheap to clone.
@@ -33,6 +35,7 @@ fn respond(report: Result<CallReport, v1::Error>) -> RpcResult {
 #[tonic::async_trait]
 impl calls_server::Calls for CallsService {
     async fn submit_call(&self, request: Request<v1::SubmitCallRequest>) -> RpcResult {
+        let request = namespace::resolved(request);
         respond(self.0.submit(caller(&request), request.into_inner()).await)
     }
 
@@ -45,6 +48,7 @@ impl calls_server::Calls for CallsService {
         &self,
         request: Request<v1::ListFailedCallsRequest>,
     ) -> Result<Response<v1::ListFailedCallsResponse>, tonic::Status> {
+        let request = namespace::resolved(request);
         self.0.list_failed(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
     }
 

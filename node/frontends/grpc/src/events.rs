@@ -21,6 +21,8 @@ use weft_proto::v1::{
     SubscribeRequest, SubscribeResponse, events_server,
 };
 
+use crate::namespace::{self, Namespaced};
+
 /// Implements `weft.v1.Events`.
 #[derive(Clone)]
 pub struct EventsService {
@@ -44,6 +46,7 @@ impl EventsService {
 #[tonic::async_trait]
 impl events_server::Events for EventsService {
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishResponse>, Status> {
+        let request = namespace::resolved(request);
         let caller = weft_api::caller(&request);
         let timeout = http2::grpc_timeout(request.metadata().as_ref());
         self.sessions.publish(caller, request.into_inner(), timeout).await.map(Response::new).map_err(weft_api::status)
@@ -60,8 +63,9 @@ impl events_server::Events for EventsService {
             None => self.sessions.clone(),
         };
         let caller = weft_api::caller(&request);
+        let requests = resolved_stream(request);
         Ok(Response::new(ResponseStream::from_session(|responses| async move {
-            if let Err(status) = sessions.publish_stream(caller, request.into_inner(), &responses).await {
+            if let Err(status) = sessions.publish_stream(caller, requests, &responses).await {
                 // Sending fails only if the client has disconnected.
                 let _ = responses.send(Err(status)).await;
             }
@@ -78,6 +82,7 @@ impl events_server::Events for EventsService {
     }
 
     async fn request(&self, request: Request<RequestEvent>) -> Result<Response<RequestReplies>, Status> {
+        let request = namespace::resolved(request);
         let caller = weft_api::caller(&request);
         self.sessions.request(caller, request.into_inner()).await.map(Response::new).map_err(weft_api::status)
     }
@@ -89,6 +94,7 @@ impl events_server::Events for EventsService {
     }
 
     async fn get_key(&self, request: Request<GetKeyRequest>) -> Result<Response<GetKeyResponse>, Status> {
+        let request = namespace::resolved(request);
         let caller = weft_api::caller(&request);
         self.sessions.get_key(&caller, request.into_inner()).await.map(Response::new).map_err(weft_api::status)
     }
@@ -105,7 +111,7 @@ impl events_server::Events for EventsService {
         let waiver = WriteTimeoutWaiver::default();
         let mut response = Response::new(ReceiverStream::new(responses_out));
         response.extensions_mut().insert(waiver.clone());
-        let requests = request.into_inner().inspect_ok(move |request| {
+        let requests = resolved_stream(request).inspect_ok(move |request| {
             if matches!(&request.frame, Some(SubscribeFrame::Open(open)) if open.plain) {
                 waiver.grant();
             }
@@ -117,6 +123,14 @@ impl events_server::Events for EventsService {
         });
         Ok(response)
     }
+}
+
+fn resolved_stream<T: Namespaced>(request: Request<Streaming<T>>) -> impl Stream<Item = Result<T, Status>> {
+    let default = namespace::default_of(&request);
+    request.into_inner().map_ok(move |mut message| {
+        message.default_namespace(&default);
+        message
+    })
 }
 
 /// A session's responses. The reader of this stream drives the session, which saves a task and a wake-up per response.

@@ -7,6 +7,8 @@ use weft_control::metadata::kafka_groups::{KafkaGroupAdmin, KafkaGroupId};
 use weft_proto::v1;
 use weft_proto::v1::kafka_groups_server::{self, KafkaGroupsServer};
 
+use crate::namespace;
+
 type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.KafkaGroups`. Cheap to clone.
@@ -31,6 +33,7 @@ impl kafka_groups_server::KafkaGroups for KafkaGroupsService {
         &self,
         request: Request<v1::ListKafkaGroupsRequest>,
     ) -> RpcResult<v1::ListKafkaGroupsResponse> {
+        let request = namespace::resolved(request);
         let v1::ListKafkaGroupsRequest { namespace, all_namespaces } = request.get_ref();
         let namespace = if *all_namespaces { ALL_NAMESPACES } else { namespace };
         let groups = self.0.list(&caller(&request), namespace).await.map_err(status)?;
@@ -38,6 +41,7 @@ impl kafka_groups_server::KafkaGroups for KafkaGroupsService {
     }
 
     async fn describe_kafka_group(&self, request: Request<v1::DescribeKafkaGroupRequest>) -> RpcResult<v1::KafkaGroup> {
+        let request = namespace::resolved(request);
         let v1::DescribeKafkaGroupRequest { name, namespace } = request.get_ref();
         let group = KafkaGroupId::new(namespace, name).map_err(status)?;
         self.0.describe(&caller(&request), group).await.map(Response::new).map_err(status)
@@ -47,6 +51,7 @@ impl kafka_groups_server::KafkaGroups for KafkaGroupsService {
         &self,
         request: Request<v1::SetKafkaGroupOffsetsRequest>,
     ) -> RpcResult<v1::SetKafkaGroupOffsetsResponse> {
+        let request = namespace::resolved(request);
         let caller = caller(&request);
         let v1::SetKafkaGroupOffsetsRequest { name, namespace, offsets } = request.into_inner();
         let group = KafkaGroupId::new(&namespace, &name).map_err(status)?;
@@ -58,6 +63,7 @@ impl kafka_groups_server::KafkaGroups for KafkaGroupsService {
         &self,
         request: Request<v1::DeleteKafkaGroupRequest>,
     ) -> RpcResult<v1::DeleteKafkaGroupResponse> {
+        let request = namespace::resolved(request);
         let v1::DeleteKafkaGroupRequest { name, namespace } = request.get_ref();
         let group = KafkaGroupId::new(namespace, name).map_err(status)?;
         self.0.delete(&caller(&request), group).await.map_err(status)?;

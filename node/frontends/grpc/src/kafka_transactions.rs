@@ -7,6 +7,8 @@ use weft_control::metadata::kafka_transactions::{KafkaTransactionAdmin, Transact
 use weft_proto::v1;
 use weft_proto::v1::kafka_transactions_server::{self, KafkaTransactionsServer};
 
+use crate::namespace;
+
 type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.KafkaTransactions`. Cheap to clone.
@@ -31,6 +33,7 @@ impl kafka_transactions_server::KafkaTransactions for KafkaTransactionsService {
         &self,
         request: Request<v1::ListKafkaTransactionsRequest>,
     ) -> RpcResult<v1::ListKafkaTransactionsResponse> {
+        let request = namespace::resolved(request);
         let v1::ListKafkaTransactionsRequest { namespace, all_namespaces, include_idle } = request.get_ref();
         let namespace = if *all_namespaces { ALL_NAMESPACES } else { namespace };
         let transactions = self.0.list(&caller(&request), namespace, *include_idle).await.map_err(status)?;
@@ -41,6 +44,7 @@ impl kafka_transactions_server::KafkaTransactions for KafkaTransactionsService {
         &self,
         request: Request<v1::AbortKafkaTransactionRequest>,
     ) -> RpcResult<v1::AbortKafkaTransactionResponse> {
+        let request = namespace::resolved(request);
         let v1::AbortKafkaTransactionRequest { transactional_id, namespace, release } = request.get_ref();
         let id = TransactionalId::new(namespace, transactional_id).map_err(status)?;
         self.0.abort(&caller(&request), id, *release).await.map_err(status)?;

@@ -23,6 +23,7 @@ mod health;
 pub mod in_process;
 pub mod kafka_groups;
 pub mod kafka_transactions;
+mod namespace;
 pub mod ownership;
 pub mod proxy;
 pub mod reflection;

@@ -9,6 +9,8 @@ use weft_control::metadata::ownership::OwnershipAdmin;
 use weft_proto::v1::ownership_server::{self, OwnershipServer};
 use weft_proto::v1::{self, ErrorCode};
 
+use crate::namespace;
+
 /// Implements `weft.v1.Ownership`.
 pub struct OwnershipService {
     ownership: OwnershipAdmin,
@@ -33,6 +35,7 @@ impl ownership_server::Ownership for OwnershipService {
         &self,
         request: Request<v1::DescribeSlotsRequest>,
     ) -> Result<Response<v1::DescribeSlotsResponse>, Status> {
+        let request = namespace::resolved(request);
         self.ownership.describe(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
     }
 
@@ -42,6 +45,7 @@ impl ownership_server::Ownership for OwnershipService {
         &self,
         request: Request<v1::WatchSlotsRequest>,
     ) -> Result<Response<Self::WatchSlotsStream>, Status> {
+        let request = namespace::resolved(request);
         let timer = HeartbeatTimer::new(request.get_ref().heartbeat_ms).map_err(status)?;
         let updates = self.ownership.watch(caller(&request), request.get_ref()).await.map_err(status)?;
         let stop = self.stop.clone();

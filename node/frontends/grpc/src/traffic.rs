@@ -9,6 +9,8 @@ use weft_control::metadata::traffic::TrafficAdmin;
 use weft_proto::v1;
 use weft_proto::v1::traffic_server::{self, TrafficServer};
 
+use crate::namespace;
+
 /// Implements `weft.v1.Traffic`.
 pub struct TrafficService {
     traffic: TrafficAdmin,
@@ -33,6 +35,7 @@ impl traffic_server::Traffic for TrafficService {
         &self,
         request: Request<v1::GetTrafficRequest>,
     ) -> Result<Response<v1::TrafficReport>, Status> {
+        let request = namespace::resolved(request);
         self.traffic.report(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
     }
 
@@ -56,6 +59,7 @@ impl traffic_server::Traffic for TrafficService {
         &self,
         request: Request<v1::TapServiceRequest>,
     ) -> Result<Response<Self::TapServiceStream>, Status> {
+        let request = namespace::resolved(request);
         let batches = self.traffic.tap(caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(batches.map_err(status).take_until(self.stop.clone().cancelled_owned()).boxed()))
     }

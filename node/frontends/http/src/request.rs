@@ -94,10 +94,13 @@ impl RequestContext {
         }
     }
 
-    /// Returns the topic named in the path, in the namespace from the query.
+    /// Returns the topic named in the path, in the namespace from the query, or else in that of the caller's agent.
     pub(super) fn topic(&self) -> QualifiedName {
-        let namespace = namespace_or_default(self.get("namespace").unwrap_or_default()).to_owned();
-        QualifiedName { namespace, name: self.path_parameter("topic") }
+        let namespace = match self.get("namespace") {
+            None | Some("") => weft_api::agent_namespace(Some(&self.caller), &self.headers),
+            Some(named) => named,
+        };
+        QualifiedName { namespace: namespace_or_default(namespace).to_owned(), name: self.path_parameter("topic") }
     }
 
     /// Returns the consumer group named in the path.

@@ -33,7 +33,7 @@ class TopicAdmin:
 
     @property
     def namespace(self) -> str:
-        """The namespace of the client's topics and services."""
+        """The configured namespace, or "default". Through an agent, a client without one uses the agent's."""
         return self._connection.config.namespace or "default"
 
     async def create_topic(
@@ -65,7 +65,7 @@ class TopicAdmin:
         """
         request = events_pb2.CreateTopicRequest(
             name=topic,
-            namespace=self.namespace,
+            namespace=self._connection.config.namespace,
             partitions=in_range("partitions", partitions, 1, 1024),
             event_bytes_max=in_range("event_bytes_max", event_bytes_max),
             dedup_window_ms=None if dedup_window is None else to_millis("dedup_window", dedup_window),
@@ -86,7 +86,7 @@ class TopicAdmin:
 
     async def describe_topic(self, topic: str, *, timeout: float | None = None) -> events_pb2.TopicDescription:
         """Returns a topic with its partitions, groups and observers. Raises UNKNOWN_TOPIC if it does not exist."""
-        request = events_pb2.DescribeTopicRequest(name=topic, namespace=self.namespace)
+        request = events_pb2.DescribeTopicRequest(name=topic, namespace=self._connection.config.namespace)
         return await self._connection.call(
             "Topics/DescribeTopic", request, events_pb2.TopicDescription, timeout=timeout
         )
@@ -97,7 +97,7 @@ class TopicAdmin:
         Raises FAILED_PRECONDITION if the topic is compacted or stores files.
         """
         request = events_pb2.ConfigureTopicRequest(
-            name=topic, namespace=self.namespace, partitions=in_range("count", count, 1, 1024)
+            name=topic, namespace=self._connection.config.namespace, partitions=in_range("count", count, 1, 1024)
         )
         return await self._connection.call("Topics/ConfigureTopic", request, events_pb2.Topic, timeout=timeout)
 
@@ -113,7 +113,7 @@ class TopicAdmin:
 
         An offset requires `partition`, unless the topic has only one.
         """
-        request = events_pb2.TruncateTopicRequest(name=topic, namespace=self.namespace)
+        request = events_pb2.TruncateTopicRequest(name=topic, namespace=self._connection.config.namespace)
         if partition is not None:
             request.partition = in_range("partition", partition)
         if isinstance(before, datetime):
@@ -136,7 +136,7 @@ class TopicAdmin:
 
     async def delete_topic(self, topic: str, *, timeout: float | None = None) -> None:
         """Deletes a topic and its events."""
-        request = events_pb2.DeleteTopicRequest(name=topic, namespace=self.namespace)
+        request = events_pb2.DeleteTopicRequest(name=topic, namespace=self._connection.config.namespace)
         await self._connection.call(
             "Topics/DeleteTopic", request, events_pb2.DeleteTopicResponse, idempotent=False, timeout=timeout
         )
@@ -176,7 +176,7 @@ class TopicAdmin:
         """
         request = events_pb2.CreateGroupRequest(
             topic=topic,
-            namespace=self.namespace,
+            namespace=self._connection.config.namespace,
             group=group,
             start=choose("start", start, START_POSITIONS),
             settings=events_pb2.GroupSettings(
@@ -233,7 +233,7 @@ class TopicAdmin:
             paused=paused,
         )
         request = events_pb2.ConfigureGroupRequest(
-            topic=topic, namespace=self.namespace, group=group, settings=settings
+            topic=topic, namespace=self._connection.config.namespace, group=group, settings=settings
         )
         return await self._connection.call("Topics/ConfigureGroup", request, events_pb2.Group, timeout=timeout)
 
@@ -241,14 +241,14 @@ class TopicAdmin:
         self, topic: str, group: str, *, timeout: float | None = None
     ) -> events_pb2.GroupDescription:
         """Returns a group with its progress and members. Raises UNKNOWN_GROUP if it does not exist."""
-        request = events_pb2.DescribeGroupRequest(topic=topic, namespace=self.namespace, group=group)
+        request = events_pb2.DescribeGroupRequest(topic=topic, namespace=self._connection.config.namespace, group=group)
         return await self._connection.call(
             "Topics/DescribeGroup", request, events_pb2.GroupDescription, timeout=timeout
         )
 
     async def delete_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
         """Deletes a group and its progress."""
-        request = events_pb2.DeleteGroupRequest(topic=topic, namespace=self.namespace, group=group)
+        request = events_pb2.DeleteGroupRequest(topic=topic, namespace=self._connection.config.namespace, group=group)
         await self._connection.call(
             "Topics/DeleteGroup", request, events_pb2.DeleteGroupResponse, idempotent=False, timeout=timeout
         )

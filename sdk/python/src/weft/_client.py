@@ -144,7 +144,8 @@ class Client(TopicAdmin):
 
     async def cancel_delayed(self, topic: str, id: str, *, source: str = "", timeout: float | None = None) -> bool:
         """Cancels the waiting delayed events with this `id` and `source`, and returns whether there were any."""
-        request = schedules_pb2.CancelDelayedEventRequest(topic=topic, namespace=self.namespace, id=id, source=source)
+        namespace = self._connection.config.namespace
+        request = schedules_pb2.CancelDelayedEventRequest(topic=topic, namespace=namespace, id=id, source=source)
         response = await self._connection.call(
             "Schedules/CancelDelayedEvent", request, schedules_pb2.CancelDelayedEventResponse, timeout=timeout
         )
@@ -154,7 +155,8 @@ class Client(TopicAdmin):
         self, topic: str, *, page_token: str = "", timeout: float | None = None
     ) -> schedules_pb2.ListDelayedEventsResponse:
         """Returns up to 1,000 of a topic's waiting delayed `events`. To continue, pass the page's `next_page_token`."""
-        request = schedules_pb2.ListDelayedEventsRequest(topic=topic, namespace=self.namespace, page_token=page_token)
+        namespace = self._connection.config.namespace
+        request = schedules_pb2.ListDelayedEventsRequest(topic=topic, namespace=namespace, page_token=page_token)
         return await self._connection.call(
             "Schedules/ListDelayedEvents", request, schedules_pb2.ListDelayedEventsResponse, timeout=timeout
         )
@@ -194,7 +196,7 @@ class Client(TopicAdmin):
         """Like `request`, but waits for `count` replies. On timeout, returns those that have arrived."""
         request = events_pb2.RequestEvent(
             topic=topic,
-            namespace=self.namespace,
+            namespace=self._connection.config.namespace,
             event=build(data, attributes),
             timeout_ms=to_millis("timeout", positive("timeout", timeout), 600_000),
             replies_max=in_range("count", count, 1, 1000),
@@ -295,7 +297,7 @@ class Client(TopicAdmin):
             raise invalid('the receipt has no ticket, because its event was not delayed or used ack="accepted"')
         return schedules_pb2.TicketRequest(
             topic=topic,
-            namespace=self.namespace,
+            namespace=self._connection.config.namespace,
             partition=in_range("partition", partition),
             ticket=in_range("ticket", ticket, 0, 2**64 - 1),
         )

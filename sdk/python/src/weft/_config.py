@@ -22,7 +22,7 @@ class ConnectOptions(TypedDict, total=False):
     """Keyword arguments of `connect`."""
 
     namespace: str | None
-    """The namespace of all topics and services. Defaults to "default"."""
+    """The namespace of all topics and services. Defaults to that of the client's agent, or else to "default"."""
     seeds_only: bool
     """Uses only the given servers, for clients that cannot reach the addresses that nodes advertise."""
     ignore_redirects: bool

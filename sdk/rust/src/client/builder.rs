@@ -52,7 +52,7 @@ impl Builder {
             on_redirect: OnRedirect::Follow,
             shuffle: false,
             zone: String::new(),
-            namespace: "default".into(),
+            namespace: String::new(),
             connector: Connector::tcp(),
             tls: Tls::default(),
             token: None,
@@ -102,7 +102,8 @@ impl Builder {
         self
     }
 
-    /// Sets the namespace of the topics, services and other resources that this client uses. Defaults to `default`.
+    /// Sets the namespace of the topics, services and other resources that this client uses. Defaults to that of the
+    /// client's agent, or else to `default`.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = namespace.into();
         self

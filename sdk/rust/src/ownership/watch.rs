@@ -45,7 +45,7 @@ impl SlotWatch {
     pub(super) fn new(client: Client, service: &str, address: &str) -> SlotWatch {
         let request = WatchSlotsRequest {
             service: service.to_owned(),
-            namespace: client.namespace().to_owned(),
+            namespace: client.configured_namespace().to_owned(),
             address: address.to_owned(),
             heartbeat_ms: HEARTBEAT_MS,
             ..WatchSlotsRequest::default()

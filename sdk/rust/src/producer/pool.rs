@@ -76,7 +76,7 @@ impl Client {
             let _ = producer.close().await;
         }
         // A producer that held this client would keep the pool, and so itself, alive.
-        let producer = self.in_namespace(self.namespace()).producer(topic).ack(ack).open().await?;
+        let producer = self.in_namespace(self.configured_namespace()).producer(topic).ack(ack).open().await?;
         slot.insert(producer).send(event).await
     }
 }

@@ -102,7 +102,7 @@ impl Sender {
         let Session { topic, settings, .. } = &*self.session;
         PublishOpen {
             topic: topic.name.clone(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             ack: settings.ack.into(),
             groups: settings.groups.clone(),
             handled_timeout_ms: u32::try_from(settings.handled_timeout.as_millis()).unwrap_or(u32::MAX),

@@ -81,7 +81,7 @@ impl Client {
         *next_sequence += 1;
         let open = PublishOpen {
             topic: session.topic.name.clone(),
-            namespace: self.namespace().to_owned(),
+            namespace: self.configured_namespace().to_owned(),
             ack: ack.into(),
             topic_id: session.topic.id,
             producer_id: session.identity.id,

@@ -73,7 +73,7 @@ impl Services {
     /// - `FailedPrecondition` if a subset has no instances and `request.allow_empty_subsets` is not set.
     pub async fn update(&self, mut request: ConfigureServiceRequest) -> Result<Service, Error> {
         if request.namespace.is_empty() {
-            request.namespace = self.client.namespace().to_owned();
+            request.namespace = self.client.configured_namespace().to_owned();
         }
         self.send_settings(request).await
     }

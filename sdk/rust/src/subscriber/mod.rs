@@ -240,7 +240,7 @@ impl SubscriberBuilder {
         let time_ms = if let Some(StartAt::Time(time_ms)) = self.start { time_ms } else { 0 };
         SubscribeOpen {
             topic: self.topic.clone(),
-            namespace: self.client.namespace().to_owned(),
+            namespace: self.client.configured_namespace().to_owned(),
             group: String::new(),
             start: start.into(),
             partition: self.partition,

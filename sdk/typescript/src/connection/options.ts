@@ -21,7 +21,7 @@ export interface ConnectOptions {
     ignoreRedirects?: boolean;
     /** Prefers the nodes in this zone, unless `seedsOnly` is set. Defaults to `WEFT_ZONE`. */
     zone?: string;
-    /** Namespace of all topics and services. Defaults to `default`. */
+    /** Namespace of all topics and services. Defaults to that of the client's agent, or else to `default`. */
     namespace?: string;
     /** Authentication token. Defaults to `WEFT_TOKEN`. */
     token?: string;
@@ -82,8 +82,8 @@ export function resolveOptions(options: ConnectOptions, env = process.env): Conn
         key: options.tls?.key ?? env.WEFT_TLS_KEY,
     };
     const usesTls = hasHttps || (!hasHttp && Boolean(options.tls || tls.ca || tls.cert || tls.key));
-    const namespace = options.namespace || "default";
-    if (!/^[!-~]+$/.test(namespace)) {
+    const namespace = options.namespace ?? "";
+    if (!/^[!-~]*$/.test(namespace)) {
         throw invalidArgument(`namespace ${JSON.stringify(namespace)} is invalid; use ASCII without spaces`);
     }
     if (options.onStateChange != null && typeof options.onStateChange !== "function") {

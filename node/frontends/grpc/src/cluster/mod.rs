@@ -13,6 +13,8 @@ use weft_proto::v1;
 use weft_proto::v1::cluster_server::{self, ClusterServer};
 use weft_telemetry::version;
 
+use crate::namespace;
+
 type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// Implements `weft.v1.Cluster`. Cheap to clone.
@@ -76,6 +78,7 @@ impl cluster_server::Cluster for ClusterService {
     }
 
     async fn list_decisions(&self, request: Request<v1::ListDecisionsRequest>) -> RpcResult<v1::ListDecisionsResponse> {
+        let request = namespace::resolved(request);
         self.cluster.explain(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
     }
 

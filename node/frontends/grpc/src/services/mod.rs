@@ -9,6 +9,8 @@ use weft_control::metadata::services::{self as backend, Holder};
 use weft_proto::v1;
 use weft_proto::v1::services_server::{self, ServicesServer};
 
+use crate::namespace;
+
 type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 /// The metadata that tells apart the processes that register one address.
@@ -43,6 +45,7 @@ impl services_server::Services for DiscoveryService {
         &self,
         request: Request<v1::RegisterInstanceRequest>,
     ) -> RpcResult<v1::RegisterInstanceResponse> {
+        let request = namespace::resolved(request);
         let holder = holder(&request);
         self.0.register(&caller(&request), request.into_inner(), holder).await.map(Response::new).map_err(status)
     }
@@ -58,16 +61,19 @@ impl services_server::Services for DiscoveryService {
         &self,
         request: Request<v1::DeregisterInstanceRequest>,
     ) -> RpcResult<v1::DeregisterInstanceResponse> {
+        let request = namespace::resolved(request);
         let holder = holder(&request);
         self.0.deregister(&caller(&request), request.into_inner(), holder).await.map_err(status)?;
         Ok(Response::new(v1::DeregisterInstanceResponse {}))
     }
 
     async fn configure_service(&self, request: Request<v1::ConfigureServiceRequest>) -> RpcResult<v1::Service> {
+        let request = namespace::resolved(request);
         self.0.configure(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn list_services(&self, request: Request<v1::ListServicesRequest>) -> RpcResult<v1::ListServicesResponse> {
+        let request = namespace::resolved(request);
         let services = self.0.list(&caller(&request), &request.get_ref().namespace).await.map_err(status)?;
         let page = request.get_ref();
         let (services, next_page_token) = paginate(services, page.page_size, &page.page_token).map_err(status)?;
@@ -78,6 +84,7 @@ impl services_server::Services for DiscoveryService {
         &self,
         request: Request<v1::DescribeServiceRequest>,
     ) -> RpcResult<v1::ServiceDescription> {
+        let request = namespace::resolved(request);
         let caller = caller(&request);
         let v1::DescribeServiceRequest { service, namespace, with_descriptors } = request.into_inner();
         let mut described = self.0.describe(&caller, &namespace, &service).await.map_err(status)?;

@@ -101,7 +101,7 @@ class Client:
 
     @property
     def namespace(self) -> str:
-        """The namespace of the client's topics and services."""
+        """The configured namespace, or "default". Through an agent, a client without one uses the agent's."""
         return self._session.latest.inner.namespace
 
     @property

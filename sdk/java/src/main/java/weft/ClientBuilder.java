@@ -76,7 +76,7 @@ public final class ClientBuilder {
     return this;
   }
 
-  /** Sets the namespace of topics and services. Defaults to "default". */
+  /** Sets the namespace of topics and services. Defaults to the agent's, or "default". */
   public ClientBuilder namespace(String namespace) {
     this.namespace = Objects.requireNonNull(namespace, "namespace");
     return this;
