@@ -12,13 +12,11 @@ mod completion;
 mod man;
 mod version;
 
-use std::ffi::OsString;
-use std::path::Path;
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
-use weft_cli_base::args::{CNI_PROGRAM, Cli, Command};
+use weft_cli_base::args::{Cli, Command};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::flag_names::TypedFlags;
 use weft_cli_base::output::{Output, wants_json};
@@ -35,7 +33,7 @@ use weft_kubernetes_cli::{controller, create_secrets, inject, pre_stop};
 
 fn main() -> ExitCode {
     version::register();
-    let matches = command().try_get_matches_from(arguments());
+    let matches = command().try_get_matches();
     let (cli, matches) = match matches.and_then(|matches| Ok((parse_matches(&matches)?, matches))) {
         Ok(parsed) => parsed,
         Err(error) => return help_or_usage(&error),
@@ -61,14 +59,6 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) if reads_settings => failure.report(json),
         Err(failure) => TypedFlags::new(&Cli::command(), &matches).reword(failure).report(json),
-    }
-}
-
-fn arguments() -> Vec<OsString> {
-    let arguments: Vec<OsString> = std::env::args_os().collect();
-    match arguments.first().and_then(|program| Path::new(program).file_name()) {
-        Some(name) if name == CNI_PROGRAM => ["weft", "cni", "plugin"].map(OsString::from).into(),
-        _ => arguments,
     }
 }
 
@@ -219,9 +209,9 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::CreateSecrets(args) => create_secrets::run(args, &mut output).await?,
         Command::Controller(args) => controller::run(&args.only_namespaces, &target).await?,
         #[cfg(target_os = "linux")]
-        Command::Cni(command) => weft_kubernetes_cli::cni::run(command, agent::PACKET_RULES, &mut output).await?,
+        Command::Cni(command) => weft_kubernetes_cli::cni::run(command, agent::PACKET_RULES).await?,
         #[cfg(not(target_os = "linux"))]
-        Command::Cni(_) => return Err(Failure::invalid("the CNI plugin runs only on Linux")),
+        Command::Cni(_) => return Err(Failure::invalid("`weft cni` runs only on Linux")),
         Command::PreStop { pod, pause, wait } => pre_stop::run(&pod, pause, wait, &target, &mut output).await?,
         Command::Ca(command) => ca::run(command, &mut output)?,
         Command::Config(command) => config::run(command, &mut output)?,

@@ -52,7 +52,7 @@ pub use backup::Backup;
 pub use bench::{Bench, BenchCall, BenchConsume, BenchPublish, LoadFlags};
 pub use ca::{Ca, CaDirectories, Rotate};
 pub use call::Call;
-pub use chart::{CNI_PROGRAM, Cni, Controller, CreateSecrets};
+pub use chart::{Cni, Controller, CreateSecrets};
 pub use check::{Check, SupportBundle, Top};
 pub use cluster::{Cluster, Recover, Scrub, Upgrade};
 pub use context::Context;
@@ -310,7 +310,7 @@ pub enum Command {
     ///
     /// Runs in a pod until it gets SIGTERM, and reports the results in each set's status. Needs an admin token.
     Controller(Controller),
-    /// Install the packet rules of injected pods from outside, as a CNI plugin.
+    /// Install the packet rules of injected pods from outside.
     #[command(subcommand)]
     Cni(Cni),
     /// Create a certificate authority (CA) and issue certificates.

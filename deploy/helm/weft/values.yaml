@@ -87,9 +87,6 @@ agents:
   # in the release's namespace.
   cni:
     enabled: false
-    # The machines' directories for CNI programs and for their configuration.
-    binDir: /opt/cni/bin
-    confDir: /etc/cni/net.d
 
 # The listener for browsers, which serves only public routes. Adds a Service that the NetworkPolicy does not restrict.
 public:

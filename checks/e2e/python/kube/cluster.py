@@ -20,7 +20,7 @@ STORAGE_CLASS = "folders"
 # A released volume is never bound again.
 VOLUMES = 80
 HOLD_SECONDS = 3_600
-# The usual paths, which a DaemonSet of a CNI plugin mounts, are outside the sandbox's private directories.
+# The usual paths are outside the sandbox's private directories.
 CNI_PROGRAMS = Path("/var/lib/cni/bin")
 CNI_CONFIGURATION = Path("/var/lib/cni/net.d")
 

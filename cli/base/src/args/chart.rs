@@ -6,25 +6,14 @@ use clap::{Args, Subcommand};
 
 use super::service::parse_pair;
 
-/// Under this name, the binary runs `weft cni plugin`. A container runtime passes no arguments.
-pub const CNI_PROGRAM: &str = "weft-cni";
-
 #[derive(Debug, Subcommand)]
 pub enum Cni {
-    /// Add the plugin to this machine's network until SIGTERM, and give waiting pods their rules.
+    /// Give this machine's waiting pods their rules, until SIGTERM.
     Daemon {
-        /// Directory of the machine's CNI programs.
-        #[arg(long, value_name = "DIR")]
-        bin_dir: PathBuf,
-        /// Directory of the machine's CNI configuration.
-        #[arg(long, value_name = "DIR")]
-        conf_dir: PathBuf,
         /// Directory of the pods' network namespaces.
         #[arg(long, value_name = "DIR")]
         netns_dir: PathBuf,
     },
-    /// Respond to one request of the container runtime.
-    Plugin,
     /// Exit once this pod has its rules.
     Wait {
         /// Flags of `weft agent` that determine the rules, separated by spaces.

@@ -22,7 +22,7 @@ pub struct Inject {
     /// Keep accepting direct connections, for clients that have no agent yet.
     #[arg(long)]
     pub permissive: bool,
-    /// Leave the packet rules to Weft's CNI plugin, so that the pods need no privilege.
+    /// Leave the packet rules to Weft's CNI DaemonSet, so that the pods need no privilege.
     #[arg(long)]
     pub cni: bool,
 }

@@ -34,7 +34,7 @@ spec:
         - name: cni
           image: {{ include "weft.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [cni, daemon, --bin-dir, /host/bin, --conf-dir, /host/conf, --netns-dir, /host/netns]
+          args: [cni, daemon, --netns-dir, /host/netns]
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             runAsUser: 0
@@ -48,14 +48,8 @@ spec:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 256Mi}
           volumeMounts:
-            - {name: bin, mountPath: /host/bin}
-            - {name: conf, mountPath: /host/conf}
             - {name: netns, mountPath: /host/netns, mountPropagation: HostToContainer}
       volumes:
-        - name: bin
-          hostPath: {path: {{ default "/opt/cni/bin" .Values.agents.cni.binDir | quote }}, type: Directory}
-        - name: conf
-          hostPath: {path: {{ default "/etc/cni/net.d" .Values.agents.cni.confDir | quote }}, type: Directory}
         - name: netns
           hostPath: {path: /var/run/netns, type: DirectoryOrCreate}
 {{- end }}

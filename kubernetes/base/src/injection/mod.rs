@@ -27,8 +27,6 @@ pub const STOP_DELAY_SECONDS_MAX: u64 = 15;
 pub const CA_CONFIG_MAP: &str = "weft-client-ca";
 /// The key in that ConfigMap.
 pub const CA_FILE: &str = "ca.pem";
-/// The annotation from which the CNI plugin reads the flags of a pod's rules.
-pub const RULES_ANNOTATION: &str = "weft.dev/rules";
 
 /// The certificates become an annotation, and Kubernetes limits the size of those.
 const CA_BYTES_MAX: usize = 64 << 10;
@@ -60,7 +58,7 @@ pub struct AgentSettings {
     pub mode: Mode,
     /// The only ports that strict mode may close, or `None` for all.
     pub closable_ports: Option<BTreeSet<u16>>,
-    /// Whether the CNI plugin installs the packet rules, instead of a privileged init container.
+    /// Whether the CNI DaemonSet installs the packet rules, instead of a privileged init container.
     pub has_cni: bool,
     /// The agent's requests and limits.
     pub resources: AgentResources,

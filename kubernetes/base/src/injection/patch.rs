@@ -9,7 +9,7 @@ use super::containers::{self, AGENT, CA_ANNOTATION, RULES};
 use super::object::{
     CONTAINER_LISTS, annotation, annotation_text, containers, items, list_mut, mapping_at, port_number, text,
 };
-use super::{AGENT_USER, AgentSettings, Mode, PROBE_PORT, RULES_ANNOTATION, STOP_DELAY_SECONDS_MAX, Warnings, probes};
+use super::{AGENT_USER, AgentSettings, Mode, PROBE_PORT, STOP_DELAY_SECONDS_MAX, Warnings, probes};
 
 /// The label by which discovery and network policies recognise the pod.
 const LABEL: &str = "weft.dev/agent";
@@ -94,7 +94,7 @@ pub fn remove(pod: &mut Value) -> Result<()> {
     remove_stop_delay(pod)?;
     mapping_at(pod, &["metadata", "labels"])?.remove(LABEL);
     if let Some(Value::Object(annotations)) = pod.pointer_mut("/metadata/annotations") {
-        annotations.retain(|key, _| key != CA_ANNOTATION && key != RULES_ANNOTATION);
+        annotations.retain(|key, _| key != CA_ANNOTATION);
     }
     Ok(())
 }
@@ -156,7 +156,6 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
     mapping_at(pod, &["metadata", "labels"])?.insert(LABEL.into(), "true".into());
     let annotations = mapping_at(pod, &["metadata", "annotations"])?;
     annotations.extend(settings.ca_pem.clone().map(|ca_pem| (CA_ANNOTATION.into(), ca_pem.into())));
-    annotations.extend(settings.has_cni.then(|| (RULES_ANNOTATION.into(), rule_flags.join(" ").into())));
     Ok(())
 }
 

@@ -73,11 +73,10 @@ fn a_second_patch_changes_nothing() {
 }
 
 #[test]
-fn with_the_cni_plugin_no_container_is_privileged() {
+fn with_the_cni_daemon_no_container_is_privileged() {
     let settings = AgentSettings { has_cni: true, ..settings(Mode::Strict) };
     let pod = patched(pod(&json!({"weft.dev/bypass-ports": "443"})), &settings);
     let rules = "--serve-pod --capture=7411 --strict --bypass=443";
-    assert_eq!(pod["metadata"]["annotations"][RULES_ANNOTATION], rules);
     assert_eq!(arguments(&pod, 0), format!("cni wait --rules={rules}"));
     for container in items(&pod["spec"]["initContainers"]) {
         let security = &container["securityContext"];

@@ -1,12 +1,8 @@
 //! `weft cni`: installs a pod's packet rules from outside the pod, which then needs no privilege.
 //!
-//! - [`plugin`] does that when the runtime creates the pod's network.
-//! - [`repair`] does it for a pod that has started without the plugin, and waits.
-//! - [`installer`] adds the plugin to the machine, and removes it.
+//! It is not a CNI plugin, which would have to edit the network's files, and could stop pods that have no agent.
 
-mod installer;
-mod plugin;
-mod repair;
+mod waiting;
 
 use std::fs::File;
 use std::io;
@@ -19,14 +15,13 @@ use nix::sched::{CloneFlags, setns};
 use weft_agent::CaptureRules;
 use weft_cli_base::args::{Agent, Cni};
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::Output;
 use weft_cli_base::signals::ShutdownSignals;
 use weft_kubernetes_base::injection::AGENT_USER;
 use weft_telemetry::{LogConfig, start_log};
 
 /// The maximum size of a pod's flags for its rules.
 const RULES_BYTES_MAX: usize = 32 << 10;
-/// The interval at which the DaemonSet checks the machine's network configuration, and looks for waiting pods.
+/// The interval at which the DaemonSet looks for waiting pods.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The packet rules of `weft agent`, in the network namespace of the calling thread.
@@ -38,33 +33,21 @@ pub struct PacketRules {
     pub open: fn(u16) -> io::Result<Box<dyn CaptureRules>>,
 }
 
-pub async fn run(command: Cni, packet_rules: PacketRules, output: &mut Output) -> Result<(), Failure> {
+pub async fn run(command: Cni, packet_rules: PacketRules) -> Result<(), Failure> {
     let result = match command {
-        Cni::Daemon { bin_dir, conf_dir, netns_dir } => daemon(&bin_dir, &conf_dir, &netns_dir, packet_rules).await,
-        Cni::Plugin => return plugin::run(packet_rules, output),
-        Cni::Wait { rules } => repair::wait(&rules, packet_rules).await,
+        Cni::Daemon { netns_dir } => daemon(&netns_dir, packet_rules).await,
+        Cni::Wait { rules } => waiting::wait(&rules, packet_rules).await,
     };
     result.map_err(|error| Failure::failed(format!("{error:#}")))
 }
 
-async fn daemon(bin_dir: &Path, conf_dir: &Path, netns_dir: &Path, rules: PacketRules) -> Result<()> {
+async fn daemon(netns_dir: &Path, rules: PacketRules) -> Result<()> {
     let mut signals = ShutdownSignals::for_node()?;
     start_log(&LogConfig::default()).map_err(anyhow::Error::msg)?;
-    installer::copy_program(bin_dir).with_context(|| format!("cannot copy the plugin to {}", bin_dir.display()))?;
-
-    let mut logged = Vec::new();
     loop {
-        // The network's own DaemonSet may write its configuration later, or again.
-        let chained = installer::chain(conf_dir).context("cannot add the plugin to the network's configuration");
-        let repaired = repair::serve_waiting_pods(netns_dir, rules).context("cannot look for waiting pods");
-        let errors = Vec::from_iter([chained, repaired].into_iter().filter_map(|it| Some(format!("{:#}", it.err()?))));
-        for error in errors.iter().filter(|error| !logged.contains(*error)) {
-            tracing::warn!("{error}");
-        }
-        logged = errors;
-
+        waiting::serve_waiting_pods(netns_dir, rules).context("cannot look for waiting pods")?;
         tokio::select! {
-            () = signals.next() => return installer::unchain(conf_dir),
+            () = signals.next() => return Ok(()),
             () = tokio::time::sleep(INTERVAL) => {}
         }
     }

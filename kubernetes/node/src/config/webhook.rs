@@ -16,7 +16,7 @@ pub struct WebhookConfig {
     pub listen: String,
     /// The name of its `MutatingWebhookConfiguration`.
     pub name: String,
-    /// Whether the CNI plugin installs the pods' packet rules.
+    /// Whether the CNI DaemonSet installs the pods' packet rules.
     pub cni: bool,
     /// The agents' container image.
     pub agent_image: String,

@@ -10,7 +10,6 @@ from pathlib import Path
 from shop_app import SECRET
 
 from .. import images, release, shop
-from ..cluster import CNI_CONFIGURATION
 from ..commands import apply, attempt, cluster_directory, get, resource, run, until
 from ..network import capture, enforced_policies, repeated
 
@@ -166,7 +165,6 @@ def removing_the_label_removes_the_agents() -> None:
     with shop.traffic():
         run("kubectl delete namespace meshed --wait=false")
         run("helm uninstall weft -n bus --wait")
-    assert "weft" not in next(CNI_CONFIGURATION.iterdir()).read_text()
 
 
 CASES = [

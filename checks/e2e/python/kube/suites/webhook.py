@@ -1,4 +1,4 @@
-"""The webhook and the CNI plugin, in a release that is upgraded from the last chart. Each case builds on the one before."""
+"""The webhook and the CNI DaemonSet, in a release that is upgraded from the last chart. Each case builds on the one before."""
 
 import json
 import ssl
@@ -66,23 +66,19 @@ def the_nodes_can_change_no_other_config_map() -> None:
         assert "forbidden" in attempt(f"{node} {command}", other).stderr, command
 
 
-def a_pod_that_starts_before_the_cni_plugin_recovers() -> None:
-    def is_chained() -> bool:
-        return "weft-cni" in next(CNI_CONFIGURATION.glob("*.conflist")).read_text()
-
+def a_pod_that_starts_before_the_cni_daemon_recovers() -> None:
     def rules_log(name: str) -> str:
         return attempt(f"kubectl logs {name} -n restricted -c weft-rules").stdout
 
     resources = {"requests": {"cpu": "15m"}, "limits": {"cpu": "300m", "memory": "100Mi"}}
     upgrade({"agents": {"cni": release.CNI, "resources": resources, "imagePullSecrets": [{"name": "registry"}]}})
-    until(is_chained)
     assert create("timely", "restricted").returncode == 0
     await_ready("timely", "restricted")
-    assert rules_log("timely") == "", "the plugin did not install the rules"
+    assert "weft" not in next(CNI_CONFIGURATION.iterdir()).read_text(), "the network's configuration was changed"
 
     patch = "kubectl patch daemonset weft-cni -n bus --patch"
     run(f"""{patch} '{{"spec": {{"template": {{"spec": {{"nodeSelector": {{"absent": "true"}}}}}}}}}}'""")
-    until(lambda: not is_chained())
+    until(lambda: "weft-cni" not in run("kubectl get pods -n bus"))
     assert create("early", "restricted", {"weft.dev/inject": "strict"}).returncode == 0
     until(lambda: "waiting" in rules_log("early"))
     assert get("pod early -n restricted")["status"]["phase"] == "Pending"
@@ -194,7 +190,7 @@ CASES = [
     an_upgrade_from_the_last_chart_keeps_the_webhook,
     agents_cannot_be_disabled_while_a_pod_has_one,
     the_nodes_can_change_no_other_config_map,
-    a_pod_that_starts_before_the_cni_plugin_recovers,
+    a_pod_that_starts_before_the_cni_daemon_recovers,
     an_application_cannot_have_its_rules_replaced,
     annotations_override_the_values_of_the_chart,
     the_agent_fits_a_limit_range,

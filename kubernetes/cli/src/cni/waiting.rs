@@ -1,4 +1,4 @@
-//! Gives the rules to a pod that has started without the plugin. The runtime never runs a plugin again for such a pod.
+//! Gives the rules to a pod that waits for them.
 //!
 //! The pod's first init container waits, and offers its flags on an abstract socket. Such a socket belongs to the network
 //! namespace, so the DaemonSet cannot mistake one pod for another, and needs no access to the Kubernetes API.
@@ -36,7 +36,7 @@ pub(super) async fn wait(flags: &str, rules: PacketRules) -> Result<()> {
         return Ok(());
     }
 
-    eprintln!("the pod has started without Weft's CNI plugin; waiting for its DaemonSet");
+    eprintln!("waiting for Weft's CNI DaemonSet to install the packet rules");
     let mut signals = ShutdownSignals::for_node()?;
     let listener = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;
     listener.bind(&SockAddr::unix(ADDRESS)?)?;
