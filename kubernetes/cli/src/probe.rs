@@ -109,7 +109,9 @@ impl Probe {
 
 impl HttpGet {
     fn request(&self, address: SocketAddr) -> Result<http::Request<String>> {
-        let path = self.path.as_deref().unwrap_or_default().replace(' ', "%20");
+        let path = self.path.as_deref().unwrap_or_default();
+        // Go sends these, but they are not valid in a URI.
+        let path = path.replace(' ', "%20").replace('"', "%22").replace('<', "%3C").replace('>', "%3E");
         let mut request = http::Request::get(format!("/{}", path.strip_prefix('/').unwrap_or(&path)));
         for HttpHeader { name, value } in self.http_headers.iter().flatten() {
             request = request.header(name, value.as_deref().unwrap_or_default());
@@ -218,13 +220,24 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        weft_tls::provider().signature_verification_algorithms.supported_schemes()
+        // No signature is verified, so this may offer a scheme that the provider lacks.
+        let mut schemes = weft_tls::provider().signature_verification_algorithms.supported_schemes();
+        schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
+        schemes
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn accepts_the_paths_and_certificates_that_the_kubelet_does() {
+        let get = HttpGet { port: 80, path: Some(r#"up?q="a b"&n=<2>"#.into()), scheme: None, http_headers: None };
+        let request = get.request(([192, 0, 2, 1], 80).into()).unwrap();
+        assert_eq!(request.uri(), "/up?q=%22a%20b%22&n=%3C2%3E");
+        assert!(AnyCertificate.supported_verify_schemes().contains(&SignatureScheme::ECDSA_NISTP521_SHA512));
+    }
 
     #[test]
     fn follows_only_the_redirects_that_stay_in_the_pod() {

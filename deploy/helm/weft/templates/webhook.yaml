@@ -60,6 +60,8 @@ webhooks:
     sideEffects: None
     failurePolicy: {{ .failure }}
     timeoutSeconds: 10
+    # Other webhooks can add containers afterwards.
+    reinvocationPolicy: IfNeeded
     clientConfig:
       service: {name: {{ $name }}-{{ .suffix }}, namespace: {{ $.Release.Namespace | quote }}, path: /{{ $mode }}, port: 443}
     rules:
@@ -73,8 +75,12 @@ webhooks:
         - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
         {{- end }}
     matchConditions:
-      - name: has-no-agent
-        expression: "!has(object.spec.initContainers) || !object.spec.initContainers.exists(it, it.name == 'weft-agent')"
+      - name: needs-a-patch
+        expression: >-
+          !has(object.spec.initContainers) || !object.spec.initContainers.exists(it, it.name == 'weft-agent')
+          {{- if eq .failure "Ignore" }}
+          || object.metadata.?annotations[?'weft.dev/webhook'].orValue('') == '{{ $global }}'
+          {{- end }}
       - name: is-not-excluded
         expression: "object.metadata.?annotations[?'weft.dev/inject'].orValue('') != 'false'"
   {{- end }}

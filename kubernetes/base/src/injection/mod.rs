@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-pub use patch::{add, has_agent, is_excluded, remove, unsupported_platform};
+pub use patch::{add, admit, has_agent, has_foreign_agent, is_excluded, remove, unsupported_platform};
 pub use resources::AgentResources;
 
 /// The agent's user, whose connections are not redirected. The image's own is common in applications.

@@ -13,6 +13,8 @@ use super::{AGENT_USER, AgentSettings, Mode, PROBE_PORT, STOP_DELAY_SECONDS_MAX,
 
 /// The label by which discovery and network policies recognise the pod.
 const LABEL: &str = "weft.dev/agent";
+/// Names the webhook that has patched a pod, and may patch it again. The chart's match condition reads it.
+const WEBHOOK_ANNOTATION: &str = "weft.dev/webhook";
 const INBOUND_PORT: u16 = 7410;
 const CAPTURE_PORT: u16 = 7411;
 /// Kubernetes' default of `terminationGracePeriodSeconds`.
@@ -57,13 +59,15 @@ fn agent_of(pod: &Value) -> Option<&Value> {
     items(&pod["spec"]["initContainers"]).iter().find(|container| container["name"] == AGENT)
 }
 
-/// Returns why a pod has no network of its own that an agent could secure.
+/// Returns why no agent can secure a pod.
 pub fn unsupported_platform(pod: &Value) -> Option<&'static str> {
     let spec = &pod["spec"];
     if spec["hostNetwork"] == true {
         Some("it uses hostNetwork, so the agent would capture the whole machine's connections")
     } else if spec["os"]["name"] == "windows" || spec["nodeSelector"]["kubernetes.io/os"] == "windows" {
         Some("it runs on Windows")
+    } else if pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_string() {
+        Some("it mirrors a static pod, which cannot have a token")
     } else {
         None
     }
@@ -94,7 +98,7 @@ pub fn remove(pod: &mut Value) -> Result<()> {
     remove_stop_delay(pod)?;
     mapping_at(pod, &["metadata", "labels"])?.remove(LABEL);
     if let Some(Value::Object(annotations)) = pod.pointer_mut("/metadata/annotations") {
-        annotations.retain(|key, _| key != CA_ANNOTATION);
+        annotations.retain(|key, _| key != CA_ANNOTATION && key != WEBHOOK_ANNOTATION);
     }
     Ok(())
 }
@@ -156,6 +160,32 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
     mapping_at(pod, &["metadata", "labels"])?.insert(LABEL.into(), "true".into());
     let annotations = mapping_at(pod, &["metadata", "annotations"])?;
     annotations.extend(settings.ca_pem.clone().map(|ca_pem| (CA_ANNOTATION.into(), ca_pem.into())));
+    Ok(())
+}
+
+/// Returns whether a pod's agent comes from `weft inject`, or from another webhook than the one named `webhook`.
+pub fn has_foreign_agent(pod: &Value, webhook: &str) -> bool {
+    has_agent(pod) && pod["metadata"]["annotations"][WEBHOOK_ANNOTATION] != webhook
+}
+
+/// Like [`add`], for the webhook named `webhook`. Kubernetes calls it again if other admission plugins change the pod afterwards.
+///
+/// Their changes to Weft's containers stay, such as the defaults of a LimitRange, because they are not called a third time.
+///
+/// # Errors
+/// As for [`add`].
+pub fn admit(pod: &mut Value, webhook: &str, settings: &AgentSettings, warnings: &mut Warnings) -> Result<()> {
+    let earlier = items(&pod["spec"]["initContainers"]).to_vec();
+    add(pod, settings, warnings)?;
+    for container in list_mut(pod, "initContainers")?.iter_mut().filter(|it| it["name"] == AGENT || it["name"] == RULES)
+    {
+        if let Some(mut kept) = earlier.iter().find(|it| it["name"] == container["name"]).cloned() {
+            kept["args"] = container["args"].take();
+            kept["readinessProbe"] = container["readinessProbe"].take();
+            *container = kept;
+        }
+    }
+    mapping_at(pod, &["metadata", "annotations"])?.insert(WEBHOOK_ANNOTATION.into(), webhook.into());
     Ok(())
 }
 

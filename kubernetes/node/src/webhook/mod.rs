@@ -101,7 +101,7 @@ impl Webhook {
             "CA certificates in Kubernetes",
             CaPublisher { webhook: self.clone() }.run(metrics.ca_faults.clone()),
         );
-        WebhookServer { webhook: self, tls, metrics }.serve(listener, tasks, stop);
+        WebhookServer::new(self, tls, metrics).serve(listener, tasks, stop);
         Ok(())
     }
 

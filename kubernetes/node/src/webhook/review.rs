@@ -6,7 +6,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use weft_kubernetes_base::injection::{self, AgentSettings, Warnings, has_agent, is_excluded, unsupported_platform};
+use weft_kubernetes_base::injection::{
+    self, AgentSettings, Warnings, has_foreign_agent, is_excluded, unsupported_platform,
+};
 
 #[derive(Deserialize)]
 struct Review {
@@ -28,15 +30,15 @@ impl ReviewRequest {
     }
 
     /// Returns the result for the metrics, and the response. `settings` may have the reason why no pod can get an agent.
-    pub(super) fn respond(self, settings: Result<AgentSettings, String>) -> (&'static str, Value) {
-        let (result, mut response) = decide(self.object, settings);
+    pub(super) fn respond(self, webhook: &str, settings: Result<AgentSettings, String>) -> (&'static str, Value) {
+        let (result, mut response) = decide(self.object, webhook, settings);
         response["uid"] = self.uid.into();
         (result, json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}))
     }
 }
 
-fn decide(mut pod: Value, settings: Result<AgentSettings, String>) -> (&'static str, Value) {
-    if is_excluded(&pod) || has_agent(&pod) {
+fn decide(mut pod: Value, webhook: &str, settings: Result<AgentSettings, String>) -> (&'static str, Value) {
+    if is_excluded(&pod) || has_foreign_agent(&pod, webhook) {
         return ("skipped", json!({"allowed": true}));
     }
     if let Some(reason) = unsupported_platform(&pod) {
@@ -44,7 +46,8 @@ fn decide(mut pod: Value, settings: Result<AgentSettings, String>) -> (&'static 
     }
 
     let mut warnings = Warnings::new();
-    let added = settings.and_then(|it| injection::add(&mut pod, &it, &mut warnings).map_err(|it| format!("{it:#}")));
+    let added =
+        settings.and_then(|it| injection::admit(&mut pod, webhook, &it, &mut warnings).map_err(|it| format!("{it:#}")));
     if let Err(error) = added {
         let status = json!({"code": 400, "message": format!("cannot add Weft's agent to the pod: {error}")});
         return ("denied", json!({"allowed": false, "status": status}));
@@ -56,7 +59,7 @@ fn decide(mut pod: Value, settings: Result<AgentSettings, String>) -> (&'static 
 
 #[cfg(test)]
 mod tests {
-    use weft_kubernetes_base::injection::Mode;
+    use weft_kubernetes_base::injection::{Mode, has_agent};
 
     use super::*;
     use crate::config::WebhookConfig;
@@ -66,7 +69,7 @@ mod tests {
     }
 
     fn respond(body: &[u8], settings: Result<AgentSettings, String>) -> serde_json::Result<(&'static str, Value)> {
-        Ok(ReviewRequest::parse(body)?.respond(settings))
+        Ok(ReviewRequest::parse(body)?.respond("own", settings))
     }
 
     fn review(pod: &Value) -> Vec<u8> {
@@ -84,16 +87,43 @@ mod tests {
         Value::from_iter(operations.iter().map(|it| (&it["path"].as_str().unwrap()[1..], it["value"].clone())))
     }
 
-    #[test]
-    fn a_pod_without_a_name_is_patched_once() {
-        let (result, response) = respond(&review(&pod()), Ok(settings())).unwrap();
+    fn admitted(pod: &Value) -> Value {
+        let (result, response) = respond(&review(pod), Ok(settings())).unwrap();
         assert_eq!((result, &response["response"]["uid"]), ("injected", &json!("7")));
-        let mut expected = pod();
-        injection::add(&mut expected, &settings(), &mut Warnings::new()).unwrap();
-        assert_eq!(patched(&response), expected);
+        patched(&response)
+    }
 
-        let (result, response) = respond(&review(&expected), Ok(settings())).unwrap();
-        assert_eq!((result, &response["response"]), ("skipped", &json!({"allowed": true, "uid": "7"})));
+    #[test]
+    fn only_the_agent_of_this_webhook_is_patched_again() {
+        let mut injected = pod();
+        injection::add(&mut injected, &settings(), &mut Warnings::new()).unwrap();
+        assert_eq!(admitted(&pod())["spec"], injected["spec"]);
+
+        let mut of_other_release = pod();
+        injection::admit(&mut of_other_release, "other", &settings(), &mut Warnings::new()).unwrap();
+        for pod in [injected, of_other_release] {
+            let (result, response) = respond(&review(&pod), Ok(settings())).unwrap();
+            assert_eq!((result, &response["response"]), ("skipped", &json!({"allowed": true, "uid": "7"})));
+        }
+    }
+
+    #[test]
+    fn a_second_call_covers_later_sidecars_and_keeps_the_changes_of_other_plugins() {
+        let with_sidecar = |sidecar: Value| {
+            let mut pod = admitted(&pod());
+            pod["spec"]["initContainers"][1]["resources"]["limits"]["ephemeral-storage"] = "1Gi".into();
+            pod["spec"]["initContainers"].as_array_mut().unwrap().insert(0, sidecar);
+            pod
+        };
+        let again = admitted(&with_sidecar(json!({"name": "vault", "startupProbe": {"tcpSocket": {"port": 8200}}})));
+        let [_, agent, vault] = &again["spec"]["initContainers"].as_array().unwrap()[..] else { panic!("{again}") };
+        assert_eq!(vault["startupProbe"]["httpGet"]["path"], "/vault/startupProbe");
+        assert!(agent["args"].to_string().contains("--probe=vault/startupProbe="), "{agent}");
+        assert_eq!(agent["resources"]["limits"]["ephemeral-storage"], "1Gi");
+        assert_eq!(again["spec"]["terminationGracePeriodSeconds"], 45);
+
+        let other_mesh = with_sidecar(json!({"name": "istio-proxy"}));
+        assert_eq!(respond(&review(&other_mesh), Ok(settings())).unwrap().0, "denied");
     }
 
     #[test]
@@ -101,6 +131,7 @@ mod tests {
         for (section, key, value, expected, explanation) in [
             ("metadata", "annotations", json!({"weft.dev/inject": "false"}), "skipped", ""),
             ("metadata", "labels", json!({"weft.dev/inject": "false"}), "skipped", ""),
+            ("metadata", "annotations", json!({"kubernetes.io/config.mirror": "1"}), "skipped", "static pod"),
             ("spec", "hostNetwork", json!(true), "skipped", "hostNetwork"),
             ("spec", "securityContext", json!({"runAsUser": 7410}), "denied", "weft.dev/inject"),
             ("metadata", "annotations", json!({"weft.dev/agent-cpu-limit": "much"}), "denied", "agent-cpu-limit"),

@@ -8,11 +8,12 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Listener, Tasks};
 use weft_kubernetes_base::injection::{AgentSettings, Mode};
@@ -23,8 +24,11 @@ use super::{Webhook, WebhookMetrics};
 
 /// The API server accepts requests of up to 3 MiB.
 const BODY_BYTES_MAX: usize = 3 << 20;
-/// The bodies of all connections take at most 192 MiB. At the limit, a new connection displaces an old one.
-const LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 65, handshakes_max: 64 };
+/// At the limit, a new connection displaces an old one.
+const LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 513, handshakes_max: 512 };
+/// Few pods are larger. Those take turns, so the bodies of all connections take less than 192 MiB.
+const SMALL_BODY_BYTES_MAX: u64 = 256 << 10;
+const LARGE_BODIES_MAX: usize = 16;
 const HEADERS_BYTES_MAX: usize = 16 << 10;
 /// The time limit for a whole connection. The API server gives up sooner.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,12 +36,17 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 type Rejection = (StatusCode, String);
 
 pub(super) struct WebhookServer {
-    pub(super) webhook: Webhook,
-    pub(super) tls: Arc<ServerTls>,
-    pub(super) metrics: WebhookMetrics,
+    webhook: Webhook,
+    tls: Arc<ServerTls>,
+    metrics: WebhookMetrics,
+    large_bodies: Semaphore,
 }
 
 impl WebhookServer {
+    pub(super) fn new(webhook: Webhook, tls: Arc<ServerTls>, metrics: WebhookMetrics) -> WebhookServer {
+        WebhookServer { webhook, tls, metrics, large_bodies: Semaphore::new(LARGE_BODIES_MAX) }
+    }
+
     pub(super) fn serve(self, listener: Box<dyn Listener>, tasks: &Tasks, stop: CancellationToken) {
         let server = Arc::new(self);
         let acceptor = Acceptor::new("webhook", listener, LIMITS, AcceptMetrics::default(), stop);
@@ -79,6 +88,10 @@ impl WebhookServer {
             (&Method::POST, "/strict") => Mode::Strict,
             _ => return Err((StatusCode::NOT_FOUND, "use POST /permissive or POST /strict".into())),
         };
+        let _turn = match request.body().size_hint().upper() {
+            Some(..=SMALL_BODY_BYTES_MAX) => None,
+            _ => self.large_bodies.acquire().await.ok(),
+        };
         let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await.map_err(|error| {
             (StatusCode::BAD_REQUEST, format!("cannot read a review of at most {BODY_BYTES_MAX} bytes: {error}"))
         })?;
@@ -92,7 +105,7 @@ impl WebhookServer {
             Err(error) => Err(format!("{error:#}")),
         };
 
-        let (result, response) = review.respond(settings);
+        let (result, response) = review.respond(&self.webhook.config.webhook.name, settings);
         self.metrics.count_admission(result);
         Ok(response)
     }
