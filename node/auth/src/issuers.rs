@@ -191,6 +191,10 @@ impl IdentityProviders {
             if let Some(first) = named.next() {
                 return Some(named.find(|other| other.is_claimed_audience(token)).unwrap_or(first));
             }
+            // The provider of `access.service_accounts` is the last.
+            if let Some(cluster) = self.0.iter().rfind(|provider| provider.is_of_existing_pod(token)) {
+                return Some(cluster);
+            }
         }
         self.0.first().map(Arc::as_ref)
     }

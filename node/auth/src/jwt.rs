@@ -54,6 +54,8 @@ pub(super) enum RejectReason {
     Purpose,
     /// The token is valid only with proof of possession of a key.
     Bound,
+    /// The pod that the token is bound to has been deleted.
+    Pod,
 }
 
 impl RejectReason {
@@ -71,6 +73,7 @@ impl RejectReason {
             RejectReason::Subject => "its subject is not a valid principal name",
             RejectReason::Purpose => "it is not an access token or ID token",
             RejectReason::Bound => "it is bound to a key (`cnf`), but only bearer tokens are supported",
+            RejectReason::Pod => "its pod has been deleted",
         }
     }
 }
@@ -111,6 +114,11 @@ impl Parts<'_> {
 /// Whether `token` claims to be from `issuer`. The signature is not verified.
 pub(super) fn claims_issuer(token: &str, issuer: &str) -> bool {
     Parts::read(token).is_some_and(|parts| parts.claims.get("iss").and_then(Value::as_str) == Some(issuer))
+}
+
+/// Returns all claims of a token. The signature is not verified.
+pub(super) fn unverified_claims(token: &str) -> Option<Map<String, Value>> {
+    Some(Parts::read(token)?.claims)
 }
 
 /// Returns a token's `iss` claim. The signature is not verified.

@@ -25,6 +25,7 @@ mod jwks;
 mod jwt;
 mod key_source;
 mod passwords;
+mod pods;
 mod provider;
 pub mod scram;
 mod session;
@@ -54,6 +55,7 @@ use config::JwtConfig;
 pub use issuers::IdentityProviders;
 pub use jwt::{claimed_audiences, claimed_subject, unverified_claim};
 pub use passwords::{PasswordError, PasswordVerifier};
+pub use pods::PodLookup;
 pub use session::AgentIdentity;
 
 /// An alternative header for the token, for calls to services that use `authorization` themselves.
@@ -204,6 +206,11 @@ impl Authenticator {
     /// Treats the registry as outdated until `has_caught_up` is true.
     pub fn starting_until(self, has_caught_up: watch::Receiver<bool>) -> Authenticator {
         Authenticator { startup: Some(startup::StartupGate::new(has_caught_up)), ..self }
+    }
+
+    /// From now on, rejects the tokens of deleted pods, and accepts those of existing pods under any name of their cluster's issuer.
+    pub fn watch_pods(&self, pods: &PodLookup) {
+        self.providers.0.iter().for_each(|provider| provider.watch_pods(pods));
     }
 
     /// Creates a test authenticator with access control off.

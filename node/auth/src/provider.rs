@@ -1,8 +1,8 @@
 //! The identity provider: periodic refresh of its keys, and a cache of verified tokens.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ use super::issuers::IssuerNames;
 use super::jwks::{self, Key};
 use super::jwt::{self, RejectReason, TokenRejection};
 use super::key_source;
+use super::pods::{BoundPod, PodLookup};
 
 /// The interval between refreshes, and the shorter one after a failure.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -70,6 +71,8 @@ pub(crate) struct IdentityProvider {
     /// The configuration key of `config`, for messages.
     table: String,
     names: IssuerNames,
+    /// Set if the issuer is the Kubernetes cluster whose pods this node watches.
+    pods: OnceLock<PodLookup>,
 }
 
 /// The most recently loaded keys.
@@ -95,6 +98,7 @@ impl IdentityProvider {
             metrics: ProviderMetrics::default(),
             table: "access.jwt".into(),
             names: IssuerNames::Except(Vec::new()),
+            pods: OnceLock::new(),
         }
     }
 
@@ -105,6 +109,32 @@ impl IdentityProvider {
 
     pub(super) fn issuer(&self) -> &str {
         &self.config.issuer
+    }
+
+    pub(super) fn watch_pods(&self, pods: &PodLookup) {
+        if matches!(self.names, IssuerNames::Kubernetes) {
+            self.pods.get_or_init(|| pods.clone());
+        }
+    }
+
+    /// Returns the pod that `token` claims to be bound to, if this node watches the issuer's pods.
+    pub(super) fn watched_pod(&self, token: &str) -> Option<BoundPod> {
+        self.pods.get()?;
+        BoundPod::of(token)
+    }
+
+    /// Whether `token` claims to be of a pod of this cluster. The issuer's name can change, and other clusters can share its keys.
+    pub(super) fn is_of_existing_pod(&self, token: &str) -> bool {
+        self.pods.get().is_some_and(|pods| BoundPod::of(token).is_some_and(|pod| pod.exists(pods)))
+    }
+
+    /// Fails with `UNAUTHENTICATED` if the pod has been deleted.
+    pub(super) fn check_pod(&self, pod: &BoundPod) -> Result<(), Error> {
+        let now = self.host.wall();
+        if self.pods.get().is_some_and(|pods| pod.is_deleted(pods, now)) {
+            return Err(self.reject(TokenRejection(RejectReason::Pod, RejectReason::Pod.text().into()), now));
+        }
+        Ok(())
     }
 
     /// Loads the keys if they are in a file, which must have a usable one.
@@ -203,7 +233,7 @@ impl IdentityProvider {
 
     /// Whether `token` claims to be from this provider. The signature is not verified.
     pub(super) fn is_claimed_issuer(&self, token: &str) -> bool {
-        jwt::claims_issuer(token, &self.config.issuer)
+        jwt::claims_issuer(token, &self.config.issuer) || self.is_of_existing_pod(token)
     }
 
     /// Whether `token` claims to be meant for Weft. The signature is not verified.
@@ -217,8 +247,16 @@ impl IdentityProvider {
             self.missed.notify_one();
         }
         let audience = jwt::claimed_audiences(token).pop().unwrap_or_default();
-        let config = JwtConfig { audience, ..self.config.clone() };
+        let config = JwtConfig { audience, ..self.config_for(token) };
         self.current().is_some_and(|known| jwt::verify(token, &known.keys, &config, self.host.wall()).is_ok())
+    }
+
+    /// Returns the settings that `token` must match.
+    fn config_for(&self, token: &str) -> JwtConfig {
+        match jwt::claimed_issuer(token) {
+            Some(issuer) if self.is_of_existing_pod(token) => JwtConfig { issuer, ..self.config.clone() },
+            _ => self.config.clone(),
+        }
     }
 
     /// Returns the caller that a token identifies.
@@ -226,6 +264,14 @@ impl IdentityProvider {
     /// # Errors
     /// `UNAUTHENTICATED` if the token is invalid. `NOT_READY` if the keys are missing or too old.
     pub(super) fn caller(&self, token: &str) -> Result<Caller, Error> {
+        let caller = self.verified_caller(token)?;
+        if let Some(pod) = self.watched_pod(token) {
+            self.check_pod(&pod)?;
+        }
+        Ok(caller)
+    }
+
+    fn verified_caller(&self, token: &str) -> Result<Caller, Error> {
         let known = self.current().ok_or_else(|| {
             let message =
                 format!("the token cannot be verified: this node cannot load the issuer's keys ({}.jwks)", self.table);
@@ -237,7 +283,7 @@ impl IdentityProvider {
         if let Some(caller) = known.callers.lock().get(&hash).filter(is_good) {
             return Ok(caller.clone());
         }
-        let verified = jwt::verify(token, &known.keys, &self.config, now);
+        let verified = jwt::verify(token, &known.keys, &self.config_for(token), now);
         let caller = match verified.and_then(|caller| self.names.apply(self.config.name_prefix(), caller)) {
             Ok(caller) => caller,
             // Clients discard a token after `UNAUTHENTICATED`, so only a fresh key set may reject it.

@@ -2,14 +2,19 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::sleep;
 use weft_cluster_base::caller::{Caller, Claims, Credential, SessionToken};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access;
 use weft_proto::v1::Error;
 
 use crate::Authenticator;
+
+/// The interval at which a connection checks that its token's pod still exists.
+const POD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The identity that an agent gives to all requests of a connection.
 #[derive(Clone, Debug)]
@@ -35,8 +40,33 @@ impl Authenticator {
     }
 
     /// Resolves when the caller's token has expired or was revoked, unless `renewal` has a valid one with the same principal and
-    /// groups. `session` is the result of [`Authenticator::session_caller`].
+    /// groups, or when the pod of the first token, `token`, is deleted. `session` is the result of [`Authenticator::session_caller`].
     pub async fn session_ended(
+        &self,
+        token: &str,
+        caller: Caller,
+        session: Caller,
+        renewal: watch::Receiver<String>,
+    ) -> Error {
+        tokio::select! {
+            biased;
+            reason = self.credential_ended(caller, session, renewal) => reason,
+            reason = self.pod_deleted(token) => reason,
+        }
+    }
+
+    async fn pod_deleted(&self, token: &str) -> Error {
+        let Some(provider) = self.providers.of(token) else { return pending().await };
+        let Some(pod) = provider.watched_pod(token) else { return pending().await };
+        loop {
+            sleep(POD_INTERVAL).await;
+            if let Err(reason) = provider.check_pod(&pod) {
+                return reason;
+            }
+        }
+    }
+
+    async fn credential_ended(
         &self,
         mut caller: Caller,
         session: Caller,

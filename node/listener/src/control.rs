@@ -137,7 +137,7 @@ impl ClientListener {
             ended = session.read_messages(from_agent) => ended,
             ended = messages::write_all(to_agent, queue) => ended,
             () = session.send_captured_addresses(), if session.agent.request.captures => Ok(()),
-            reason = self.inner.access.session_ended(caller.clone(), caller, no_renewals) => {
+            reason = self.inner.access.session_ended(&session.agent.request.token, caller.clone(), caller, no_renewals) => {
                 Err(io::Error::other(reason.message))
             }
             () = stop.cancelled() => Ok(()),

@@ -189,7 +189,9 @@ impl ClientListener {
         let io = Box::new(io);
         let _renewable = listener.renewals.add(&request, control.token.clone());
         let session = tunnel.workload.caller.clone();
-        let mut ended = pin!(listener.access.session_ended(tunnel.caller.clone(), session, control.token.subscribe()));
+        let token = request.token.clone();
+        let mut ended =
+            pin!(listener.access.session_ended(&token, tunnel.caller.clone(), session, control.token.subscribe()));
         let serving = async {
             match target {
                 TunnelTarget::Requests(target) => self.serve_tunnel_requests(io, peer, tunnel, target, stop).await,

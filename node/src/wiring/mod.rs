@@ -66,6 +66,10 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let ledger = LedgerKeeper::start(host, tasks, &storage, peers.view.clone()).await;
     let callers = AuthComponents::start(context, &peers, ledger.ledger.clone()).await?;
     let planes = DataPlanes::start(context, &storage, &peers, &callers, listening).await?;
+    if let Some(policies) = planes.network_policies.clone() {
+        let pods: weft_auth::PodLookup = Arc::new(move |namespace, name, uid| policies.has_pod(namespace, name, uid));
+        callers.access.watch_pods(&pods);
+    }
     let api = AdminApi::new(context, &peers, &planes, callers, admin_token);
     let webhook = Webhook {
         host: host.clone(),

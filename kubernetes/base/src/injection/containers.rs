@@ -75,8 +75,10 @@ pub(super) fn agent(mut container: Value, mut flags: Vec<String>, settings: &Age
 
 /// The token is valid only for Weft, and does not depend on `automountServiceAccountToken`.
 pub(super) fn credentials(settings: &AgentSettings) -> Value {
-    let mut sources =
-        vec![json!({"serviceAccountToken": {"path": "token", "audience": "weft", "expirationSeconds": 3600}})];
+    // The kubelet renews it after 80 % of this time, if the API is up. Nodes that watch pods reject it once its pod is gone.
+    let hours = if settings.nodes_watch_pods { 24 } else { 1 };
+    let token = json!({"path": "token", "audience": "weft", "expirationSeconds": hours * 3_600});
+    let mut sources = vec![json!({"serviceAccountToken": token})];
     if settings.ca_pem.is_some() {
         // A later source replaces the file of an earlier one. So the pod follows the ConfigMap, but never waits for it.
         let file = json!({"path": CA_FILE, "fieldRef": pod_field(&format!("metadata.annotations['{CA_ANNOTATION}']"))});

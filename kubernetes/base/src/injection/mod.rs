@@ -60,6 +60,8 @@ pub struct AgentSettings {
     pub closable_ports: Option<BTreeSet<u16>>,
     /// Whether the CNI DaemonSet installs the packet rules, instead of a privileged init container.
     pub has_cni: bool,
+    /// Whether the nodes notice a pod's deletion, so that its token can last for a day instead of an hour.
+    pub nodes_watch_pods: bool,
     /// The agent's requests and limits.
     pub resources: AgentResources,
     /// The LimitRanges of the pod's namespace, which those must fit.

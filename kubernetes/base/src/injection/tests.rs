@@ -14,6 +14,7 @@ fn settings(mode: Mode) -> AgentSettings {
         mode,
         closable_ports: None,
         has_cni: false,
+        nodes_watch_pods: true,
         resources: AgentResources::default(),
         limit_ranges: Vec::new(),
     }
@@ -60,6 +61,15 @@ fn strict_mode_redirects_the_probes_of_closed_ports() {
         let app = &pod["spec"]["containers"][0];
         assert_eq!(app["livenessProbe"]["httpGet"]["port"], PROBE_PORT);
         assert_eq!(app["readinessProbe"], json!({"grpc": {"port": 81}}));
+    }
+}
+
+#[test]
+fn a_token_lasts_for_a_day_only_if_nodes_can_revoke_it() {
+    for (nodes_watch_pods, seconds) in [(true, 86_400), (false, 3_600)] {
+        let pod = patched(pod(&Value::Null), &AgentSettings { nodes_watch_pods, ..settings(Mode::Strict) });
+        let token = &pod["spec"]["volumes"][0]["projected"]["sources"][0]["serviceAccountToken"];
+        assert_eq!(token["expirationSeconds"], seconds);
     }
 }
 

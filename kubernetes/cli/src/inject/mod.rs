@@ -38,6 +38,7 @@ pub fn run(args: Inject, target: &Target, output: &mut Output) -> Result<(), Fai
         ca_pem: target.tls.ca().map(input::certificates).transpose().map_err(invalid)?,
         mode: if args.permissive { Mode::Permissive } else { Mode::Strict },
         has_cni: args.cni,
+        nodes_watch_pods: true,
         pull_secrets: Vec::new(),
         closable_ports: None,
         resources: AgentResources::default(),

@@ -47,6 +47,7 @@ fn settings(is_permissive: bool) -> AgentSettings {
         closable_ports: None,
         limit_ranges: Vec::new(),
         has_cni: false,
+        nodes_watch_pods: true,
         resources: AgentResources::default(),
     }
 }

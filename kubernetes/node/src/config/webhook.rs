@@ -67,6 +67,7 @@ impl WebhookConfig {
             closable_ports: None,
             limit_ranges: Vec::new(),
             has_cni: self.cni,
+            nodes_watch_pods: false,
             resources: self.resources(),
         }
     }

@@ -27,6 +27,8 @@ pub(super) enum Effect {
 pub(super) struct Inventory {
     /// The scopes whose pods have never been listed.
     unlisted_pods: BTreeSet<Scope>,
+    /// The scopes whose pods have been listed since their watch last failed.
+    current_pods: BTreeSet<Scope>,
     /// The scopes whose policies have never been listed.
     unlisted_policies: BTreeSet<Scope>,
     /// By namespace and name.
@@ -52,6 +54,7 @@ impl Inventory {
         match event {
             Event::Listed(pods) => {
                 self.unlisted_pods.remove(scope);
+                self.current_pods.insert(scope.clone());
                 self.pods.retain(|namespace, _| !covers(scope, namespace));
                 self.pods_by_ip.retain(|_, holders| {
                     holders.retain(|pod| !covers(scope, &pod.namespace));
@@ -68,7 +71,10 @@ impl Inventory {
                 self.insert_pod(pod);
             }
             Event::Deleted(pod) => self.remove_pod(&pod.namespace, &pod.name),
-            Event::Failed(_) => return Effect::Unchanged,
+            Event::Failed(_) => {
+                self.current_pods.remove(scope);
+                return Effect::Unchanged;
+            }
         }
         Effect::Changed
     }
@@ -137,6 +143,14 @@ impl Inventory {
         self.pods.get(namespace)?.get(name).map(Arc::as_ref)
     }
 
+    /// Returns whether a pod exists, or `None` if it is unknown and this node could have missed it.
+    pub(super) fn has_pod(&self, namespace: &str, name: &str, uid: &str) -> Option<bool> {
+        if self.pod(namespace, name).is_some_and(|pod| pod.uid == uid) {
+            return Some(true);
+        }
+        self.current_pods.iter().any(|scope| covers(scope, namespace)).then_some(false)
+    }
+
     pub(super) fn pods(&self) -> impl Iterator<Item = &PodFacts> {
         self.pods.values().flat_map(BTreeMap::values).map(Arc::as_ref)
     }
@@ -180,4 +194,30 @@ fn remove_nested<T>(all: &mut BTreeMap<String, BTreeMap<String, T>>, namespace: 
         all.remove(namespace);
     }
     removed
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_kubernetes_base::api::ApiError;
+
+    use super::*;
+
+    #[test]
+    fn only_a_current_watch_shows_that_a_pod_is_gone() {
+        let scope = Some("shop".to_owned());
+        let mut inventory = Inventory::new(&[scope.clone()].into());
+        let uids = |inventory: &Inventory| ["1", "2"].map(|uid| inventory.has_pod("shop", "web-0", uid));
+        assert_eq!(uids(&inventory), [None, None]);
+
+        let mut pod = PodFacts::default();
+        pod.namespace = "shop".into();
+        pod.name = "web-0".into();
+        pod.uid = "1".into();
+        inventory.apply_pods(&scope, Event::Listed(vec![pod]));
+        assert_eq!(uids(&inventory), [Some(true), Some(false)]);
+        assert_eq!(inventory.has_pod("bank", "web-0", "1"), None);
+
+        inventory.apply_pods(&scope, Event::Failed(ApiError::Unreachable("down".into())));
+        assert_eq!(uids(&inventory), [Some(true), None]);
+    }
 }

@@ -112,6 +112,11 @@ impl NetworkPolicies {
         true
     }
 
+    /// Returns whether the pod with this UID exists, or `None` if this node does not watch its namespace, or cannot now.
+    pub fn has_pod(&self, namespace: &str, name: &str, uid: &str) -> Option<bool> {
+        self.inventory.read().has_pod(namespace, name, uid)
+    }
+
     /// Returns the findings for `weft check`.
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();

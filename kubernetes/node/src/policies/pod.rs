@@ -13,6 +13,7 @@ const AGENT_CONTAINER: &str = "weft-agent";
 pub(crate) struct PodFacts {
     pub(crate) namespace: String,
     pub(crate) name: String,
+    pub(super) uid: String,
     pub(crate) labels: Labels,
     /// Empty before the pod has started and after it has ended, and if it uses its machine's addresses.
     pub(crate) ips: Vec<IpAddr>,
@@ -52,6 +53,7 @@ impl PodFacts {
         PodFacts {
             namespace: metadata.namespace.unwrap_or_default(),
             name: metadata.name.unwrap_or_default(),
+            uid: metadata.uid.unwrap_or_default(),
             labels: metadata.labels.unwrap_or_default(),
             ips,
             uses_host_network: spec.host_network,

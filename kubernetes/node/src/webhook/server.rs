@@ -100,6 +100,7 @@ impl WebhookServer {
         let settings = match self.webhook.client_ca().await {
             Ok(ca_pem) => Ok(AgentSettings {
                 limit_ranges: self.webhook.limit_ranges(&review.namespace).await,
+                nodes_watch_pods: self.webhook.config.services && self.webhook.config.network_policies,
                 ..self.webhook.config.webhook.agent_settings(mode, ca_pem)
             }),
             Err(error) => Err(format!("{error:#}")),
