@@ -194,6 +194,26 @@ def requests_have_the_identity_of_their_agent(_):
     until(lambda: not {"weft-principal", "weft-namespace", "forwarded", "x-forwarded-for"} & set(page()))
 
 
+def a_client_that_names_no_namespace_has_that_of_its_agent(_: Shop) -> None:
+    admin("topic create receipts")
+    curl = "curl --silent --fail-with-body --max-time 60 127.0.0.1:7400/v1/topics"
+    publish = "--header content-type:text/plain --data tea"
+    run("front", f"{curl}/receipts/events {publish}")
+    assert "receipts" in run("front", curl)
+    assert fails("front", f"{curl}/receipts/events?namespace=default {publish}")
+
+
+def the_rules_for_a_boot_close_served_ports_and_refuse_nothing_outgoing(_: Shop) -> None:
+    connect_to = "curl --silent --max-time 60 --insecure"
+    run("outside", f"./weft agent --capture 7411 --serve http:web=8080 --install-rules {site.AGENT_USER} --incoming-only")
+    try:
+        assert fails("n0", f"{connect_to} {ip('outside')}:8080")
+        run("outside", f"{connect_to} https://{ip('n0')}:7400")
+    finally:
+        run("outside", "nft delete table inet weft")
+    run("n0", f"{connect_to} {ip('outside')}:8080")
+
+
 def forbidden_callers_are_denied(_):
     assert post(HTTPConnection("127.0.0.1", 1080, timeout=60))[0].status == 403
     with socket.create_connection(("127.0.0.1", 1379), 60) as redis:
@@ -410,6 +430,8 @@ CASES = [
     the_deployment_passes_its_check,
     every_protocol_works_without_plaintext,
     requests_have_the_identity_of_their_agent,
+    a_client_that_names_no_namespace_has_that_of_its_agent,
+    the_rules_for_a_boot_close_served_ports_and_refuse_nothing_outgoing,
     forbidden_callers_are_denied,
     callers_are_never_local_to_a_server,
     half_closes_and_slow_readers_lose_nothing,

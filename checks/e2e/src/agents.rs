@@ -19,9 +19,9 @@ pub(crate) fn run(args: &Args) -> Report {
     let check = NamespacedCheck {
         name: "agents",
         script: "agents.py",
-        cases: 15,
-        probe: "which ip tcpdump redis-server psql && ls /usr/lib/postgresql/*/bin/initdb && nft list tables",
-        packages: "iproute2, nftables, tcpdump, redis-server and postgresql",
+        cases: 17,
+        probe: "which ip curl tcpdump redis-server psql && ls /usr/lib/postgresql/*/bin/initdb && nft list tables",
+        packages: "iproute2, nftables, curl, tcpdump, redis-server and postgresql",
     };
     check.run(args)
 }

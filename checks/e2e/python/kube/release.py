@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 from . import images
-from .cluster import CNI_CONFIGURATION, CNI_PROGRAMS
 from .commands import CHART, REPOSITORY, apply, get, resource, run
 
 SMALL = {
@@ -14,9 +13,10 @@ SMALL = {
     "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}},
     "config": {"raft": {"shards": 2}, "storage": {"journal_slot_bytes": "4MiB", "ballast_bytes": 0}},
 }
-# The values that `agents.enabled` requires, and those of `agents.cni`.
+# Access control, and TLS with the certificate of `store_client_certificate`.
 WITH_AGENTS = {"tls": {"secretName": "ports"}, "access": {"enforce": True}}
-CNI = {"enabled": True, "binDir": str(CNI_PROGRAMS), "confDir": str(CNI_CONFIGURATION)}
+OPEN = {"tls": {"enabled": False}, "access": {"enforce": False}}
+CNI = {"enabled": True}
 
 
 def helm(command: str, values: dict[str, Any]) -> str:

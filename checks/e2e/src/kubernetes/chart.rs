@@ -75,6 +75,7 @@ fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
         }
         command.output().context("start helm")
     };
+    is_secured_unless_opened(&render, report)?;
     accepts_valid_values(&render, python, report)?;
     exposes_kafka_as_configured(&render, python, report)?;
     serves_agents_and_browsers(&render, python, report)?;
@@ -103,10 +104,59 @@ const NODES_ALONE: &str = "from:
               weft.dev/apply-of: weft
 ";
 
+/// Each case has values, and the texts that must and must not be rendered.
+fn is_secured_unless_opened(render: Render<'_>, report: &mut Report) -> Result<()> {
+    let enforces = "WEFT_ACCESS__MODE, value: enforce";
+    let encrypts = "WEFT_API__TLS__CERT";
+    let injects = "kind: MutatingWebhookConfiguration";
+    let renews = "name: weft-renew";
+    let insecure = "WEFT_API__INSECURE";
+    let only_new_pods = "weft.dev/serves-agents: \"true\"\n  policyTypes";
+    let verified =
+        ["--assumed=access.enforce=", "--assumed=tls.enabled=", "--assumed=agents.enabled=", "--only-webhook="];
+    let cases = [
+        (
+            json!({"service": {"type": "LoadBalancer"}}),
+            [&[enforces, encrypts, injects, renews, "--server-ca-secret=weft-server-ca", only_new_pods][..], &verified]
+                .concat(),
+            vec![insecure],
+        ),
+        (json!({"networkPolicy": {"enabled": false}}), vec![enforces, encrypts], vec![insecure]),
+        (
+            json!({"access": {"enforce": false}, "tls": {"enabled": false}}),
+            vec![insecure, "h2c}"],
+            vec![enforces, encrypts, injects, renews, "name: weft-agents", "--assumed", "kind: ClusterRole"],
+        ),
+        (json!({"access": {"enforce": false}}), vec![encrypts, insecure], vec![enforces, injects, "name: weft-agents"]),
+        (
+            json!({"tls": {"secretName": "own"}, "access": {"enforce": true}, "agents": {"enabled": true}}),
+            vec![encrypts, injects, "name: weft-agents"],
+            vec![renews, "weft-server-", "--assumed", only_new_pods],
+        ),
+        (
+            json!({"kafka": {"enabled": true, "external": {"address": "[2001:db8::1]:9094"}}}),
+            vec![".svc.cluster.local,2001:db8::1\""],
+            vec![],
+        ),
+    ];
+    for (values, present, absent) in cases {
+        let output = render(&values)?;
+        ensure!(output.status.success(), "{values} is refused: {}", String::from_utf8_lossy(&output.stderr));
+        let text = String::from_utf8_lossy(&output.stdout);
+        for part in present {
+            report.check(text.contains(part), || format!("{values} leads to no `{part}`"));
+        }
+        for part in absent {
+            report.check(!text.contains(part), || format!("{values} leads to `{part}`"));
+        }
+    }
+    Ok(())
+}
+
 fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
     let following = json!({"config": {"kubernetes": {"services": true, "namespaces": "shop, bank"}}});
     let namespace = format!("{NODES_ALONE}        - podSelector: {{}}\n");
-    let no_clients = format!("{NODES_ALONE}    - ports:\n");
+    let no_clients = format!("{NODES_ALONE}    - ports:\n        - {{port: admin");
     let extras = json!({
         "extraEnv": [{"name": "HTTPS_PROXY", "value": "http://proxy.example"}],
         "extraVolumes": [{"name": "roots", "secret": {"secretName": "roots"}}],
@@ -118,19 +168,14 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
     backup["deadlineSeconds"] = json!(60);
     backup["memoryLimit"] = json!("2Gi");
     let taken = [
-        (
-            json!({}),
-            vec![
-                "replicas: 3",
-                "--ca-secret=weft-ca",
-                "WEFT_API__INSECURE",
-                "metadata.labels['topology.kubernetes.io/zone']",
-            ],
-        ),
+        (json!({}), vec!["replicas: 3", "--ca-secret=weft-ca", "metadata.labels['topology.kubernetes.io/zone']"]),
         (json!({}), vec![&*namespace]),
-        (json!({"networkPolicy": {"clients": [], "operators": [{"podSelector": {}}]}}), vec![&*no_clients]),
         (
-            json!({"networkPolicy": {"enabled": false}, "config": {"api": {"insecure": true}}}),
+            json!({"networkPolicy": {"clients": [], "operators": [{"podSelector": {}}]}, "agents": {"enabled": false}}),
+            vec![&*no_clients],
+        ),
+        (
+            json!({"networkPolicy": {"enabled": false}, "tls": {"enabled": false}, "config": {"api": {"insecure": true}}}),
             vec!["WEFT_API__INSECURE"],
         ),
         (options(), vec!["WEFT_LINK__MTU", "\"1400\"", "\"10000000\"", "value: \"cellar\"", "weft.dev/test-of: weft"]),
@@ -140,7 +185,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
             vec![
                 "WEFT_THRIFT__LISTEN, value: \"0.0.0.0:9090\"",
                 "name: thrift, containerPort: 9090",
-                "h2c}\n    - {name: thrift, port: 9090, targetPort: thrift}",
+                "https}\n    - {name: thrift, port: 9090, targetPort: thrift}",
                 "{port: clients, protocol: TCP}\n        - {port: thrift, protocol: TCP}",
             ],
         ),
@@ -149,7 +194,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
             vec![
                 "WEFT_KAFKA__LISTEN, value: \"0.0.0.0:9092\"",
                 "name: kafka, containerPort: 9092",
-                "h2c}\n    - {name: kafka, port: 9092, targetPort: kafka}",
+                "https}\n    - {name: kafka, port: 9092, targetPort: kafka}",
                 "{port: clients, protocol: TCP}\n        - {port: kafka, protocol: TCP}",
             ],
         ),
@@ -428,9 +473,10 @@ fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()>
         (json!({"service": {"externalTrafficPolicy": "Local"}}), "does not apply to the type ClusterIP"),
         (json!({"apply": {"objects": {"topic": []}}}), "topic"),
         (json!({"apply": {"deleteTopics": true}}), "apply.prune"),
-        (json!({"agents": {"enabled": true}}), "tls.secretName and access.enforce"),
+        (json!({"agents": {"enabled": true}, "access": {"enforce": false}}), "tls.enabled and access.enforce"),
+        (json!({"tls": {"enabled": false, "secretName": "ports"}}), "tls.enabled=false"),
         (json!({"public": {"enabled": true, "port": 9092}, "kafka": {"enabled": true}}), "public.port"),
-        (json!({"agents": {"cni": {"enabled": true}}}), "without agents.enabled"),
+        (json!({"agents": {"enabled": false, "cni": {"enabled": true}}}), "without agents.enabled"),
         (json!({"agents": {"resources": {"limits": {"memory": "lots"}}}}), "memory"),
         (json!({"config": {"kubernetes": {"webhook": {"cni": true}}}}), "use the value agents"),
         (json!({"replicas": 0}), "replicas"),
@@ -450,11 +496,14 @@ fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()>
         (json!({"kafka": {"enabled": true}, "config": {"kafka": {"listen": "0.0.0.0:9090"}}}), "kafka.port"),
         (json!({"kafka": {"enabled": true, "port": 7402}, "thrift": {"enabled": true}}), "must differ"),
         (json!({"kafka": {"external": {"address": "kafka.example.com:9094"}}}), "kafka.enabled"),
-        (json!({"kafka": {"enabled": true, "external": {"address": "kafka.example.com:9094"}}}), "access.enforce"),
+        (
+            json!({"kafka": {"enabled": true, "external": {"address": "kafka.example.com:9094"}}, "tls": {"enabled": false}}),
+            "access.enforce",
+        ),
         (json!({"storage": {"size": "lots"}}), "size"),
         (json!({"backup": {"to": "/backup"}}), "s3://"),
         (json!({"certificates": {"caSecret": "ours", "certManager": {"enabled": true}}}), "not both"),
-        (json!({"networkPolicy": {"enabled": false}}), "networkPolicy.enabled"),
+        (json!({"networkPolicy": {"enabled": false}, "access": {"enforce": false}}), "networkPolicy.enabled"),
     ];
     for (values, expected) in refused {
         let output = render(&values)?;

@@ -280,7 +280,11 @@ fn values(replicas: usize) -> Value {
         "services": [{"name": "shop.Declared", "timeout": "2s"}],
         "roles": [{"name": "declared", "allows": ["publish"]}],
     });
-    json!({"replicas": replicas, "config": {"kubernetes": {"services": true, "namespace_mapping": "shared"}}, "kafka": {"enabled": true}, "apply": {"objects": objects}})
+    // The clients of these steps have no credentials. The suites cover the secured default.
+    json!({
+        "replicas": replicas, "access": {"enforce": false}, "tls": {"enabled": false}, "kafka": {"enabled": true},
+        "config": {"kubernetes": {"services": true, "namespace_mapping": "shared"}}, "apply": {"objects": objects},
+    })
 }
 
 fn set_path() -> String {

@@ -1,4 +1,4 @@
-"""The chart's default installation, where it depends on the scheduler or on a network plugin."""
+"""The chart, where it depends on the scheduler or on a network plugin."""
 
 from .. import images, release
 from ..commands import CHART, apply, attempt, get, resource, run, until
@@ -12,7 +12,7 @@ def setup() -> None:
         run(f"kubectl create namespace {namespace}")
         until(lambda: attempt(f"kubectl get serviceaccount default -n {namespace}").returncode == 0)  # noqa: B023 - called at once
         run(f"kubectl run client -n {namespace} --image {images.APPS} -- sleep 1h")
-    release.install("weft", "plain", {"replicas": 1})
+    release.install("weft", "plain", release.OPEN | {"replicas": 1})
     run("kubectl wait --all-namespaces --for condition=Ready pods --selector run=client --timeout 120s")
 
 

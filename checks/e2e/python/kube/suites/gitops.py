@@ -3,7 +3,7 @@
 import subprocess
 
 from .. import release
-from ..commands import CHART, REPOSITORY, attempt, get, run
+from ..commands import CHART, REPOSITORY, attempt, get, run, until
 
 VALUES = {"replicas": 1, "access": {"enforce": True}}
 
@@ -38,6 +38,7 @@ def rendered_manifests_can_be_applied_again_and_again() -> None:
     assert (secrets("synced"), first_pod("synced")) == before
     assert "weft-1" in run("kubectl exec weft-0 -n synced -c weft -- weft cluster members")
     run("kubectl delete statefulset weft -n synced")
+    run("kubectl delete mutatingwebhookconfiguration synced-weft-inject")
 
 
 def an_upgrade_from_the_last_chart_and_its_rollback_keep_the_secrets() -> None:
@@ -49,6 +50,36 @@ def an_upgrade_from_the_last_chart_and_its_rollback_keep_the_secrets() -> None:
         assert secrets("upgraded") == before, change
     run("helm uninstall weft -n upgraded")
     assert secrets("upgraded") == before
+
+
+def an_open_cluster_stays_open_until_a_value_secures_it() -> None:
+    def is_open() -> bool:
+        return attempt("weft --server weft.open.svc:7400 topic describe kept").returncode == 0
+
+    def apply_rendered(values: dict[str, object]) -> None:
+        run("kubectl delete job weft-secrets -n open --ignore-not-found")
+        run("kubectl apply -n open -f -", release.helm(f"template weft {CHART} -n open --skip-tests", {"replicas": 1} | values))
+
+    release.install("weft", "open", {"replicas": 1}, chart=release.last_chart())
+    until(lambda: attempt("weft --server weft.open.svc:7400 topic create kept").returncode == 0)
+    release.install("weft", "open", {"replicas": 1})
+    until(is_open)
+    assert "open-weft-inject" not in run("kubectl get mutatingwebhookconfigurations")
+
+    # `kubectl apply` runs the hook together with the change, so only the missing Secrets keep the new pod from starting.
+    apply_rendered({})
+    until(lambda: "set access.enforce=false,agents.enabled=false,tls.enabled=false" in attempt("kubectl logs job/weft-secrets -n open").stdout)
+    assert attempt("kubectl get secret weft-admin -n open").returncode != 0
+    run("kubectl delete mutatingwebhookconfiguration open-weft-inject")
+    apply_rendered(release.OPEN)
+    run("kubectl rollout status statefulset/weft -n open --timeout 300s")
+    until(is_open)
+
+    apply_rendered({"access": {"enforce": True}, "tls": {"enabled": True}, "agents": {"enabled": False}})
+    run("kubectl rollout status statefulset/weft -n open --timeout 300s")
+    assert not is_open()
+    run("kubectl exec weft-0 -n open -c weft -- weft topic describe kept")
+    run("helm uninstall weft -n open")
 
 
 def growing_the_volumes_as_the_manual_says_restarts_no_pod() -> None:
@@ -69,5 +100,6 @@ def growing_the_volumes_as_the_manual_says_restarts_no_pod() -> None:
 CASES = [
     rendered_manifests_can_be_applied_again_and_again,
     an_upgrade_from_the_last_chart_and_its_rollback_keep_the_secrets,
+    an_open_cluster_stays_open_until_a_value_secures_it,
     growing_the_volumes_as_the_manual_says_restarts_no_pod,
 ]

@@ -65,7 +65,7 @@ def setup() -> None:
     for team in *TEAMS, "doomed":
         attempt(f"kubectl create namespace {team}")
         attempt(f"kubectl create rolebinding team -n {team} --clusterrole edit --user {team}-team")
-    values = {"replicas": 1, "access": {"enforce": True}, "objectSets": {"enabled": True}, "config": {"kubernetes": discovery}}
+    values = {"replicas": 1, "tls": {"enabled": False}, "objectSets": {"enabled": True}, "config": {"kubernetes": discovery}}
     release.install("weft", "bus", values)
     Path("admin.token").write_text(release.secret("bus", "weft-admin")["token"])
     until(lambda: attempt("kubectl --as shop-team auth can-i create objectsets -n shop").returncode == 0)

@@ -47,10 +47,14 @@ pub(super) const PAGES: &[Page] = &[
         ],
         ..PLAIN
     },
-    Page { name: "deploy/sidecar-injection", skipped: &[("helm ", KUBERNETES), ("kubectl ", KUBERNETES)], ..PLAIN },
+    Page { name: "deploy/sidecar-injection", skipped: &[("kubectl ", KUBERNETES)], ..PLAIN },
     Page { name: "reference/object-sets", skipped: &[("kubectl ", KUBERNETES)], ..PLAIN },
     Page { name: "deploy/sizing", ..PLAIN },
-    Page { name: "deploy/kubernetes", skipped: &[("helm ", KUBERNETES), ("kubectl ", KUBERNETES)], ..PLAIN },
+    Page {
+        name: "deploy/kubernetes",
+        skipped: &[("helm ", KUBERNETES), ("kubectl ", KUBERNETES), ("WEFT_SERVER=", KUBERNETES)],
+        ..PLAIN
+    },
     Page {
         name: "security/tls",
         flags: &["--tls"],
