@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -116,13 +115,12 @@ impl AdminPort {
             Some((connector, name)) => Box::new(connector.connect(name.clone(), stream).await?),
             None => Box::new(stream),
         };
-        let (mut node, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
         let request = Request::get(path).header(header::HOST, self.address.to_string()).body(Empty::<Bytes>::new())?;
-        let response = node.send_request(request).await?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
-        Ok((status, String::from_utf8_lossy(&body).trim().to_owned()))
+        let (status, body) = weft_net::one_request::send(stream, request, |response| async {
+            (response.status(), Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await)
+        })
+        .await?;
+        Ok((status, String::from_utf8_lossy(&body?.to_bytes()).trim().to_owned()))
     }
 }
 

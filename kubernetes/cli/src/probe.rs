@@ -8,7 +8,6 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use http::header::{ACCEPT, CONNECTION, HOST, LOCATION, USER_AGENT};
 use http::{StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
-use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
@@ -176,12 +175,13 @@ impl HttpGet {
             io = Box::new(TlsConnector::from(Arc::new(config)).connect(pod.into(), io).await?);
         }
 
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
-        tokio::spawn(connection);
-        let (head, body) = sender.send_request(self.request(address)?).await?.into_parts();
-        // Servers log an error if their response is not read.
-        let _ = Limited::new(body, BODY_BYTES_MAX).collect().await;
-        Ok(head)
+        let head = weft_net::one_request::send(io, self.request(address)?, |response| async {
+            let (head, body) = response.into_parts();
+            // Servers log an error if their response is not read.
+            let _ = Limited::new(body, BODY_BYTES_MAX).collect().await;
+            head
+        });
+        Ok(head.await?)
     }
 }
 

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
-use http::{HeaderValue, Request, StatusCode, Uri};
+use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper::body::Incoming;
 use rustls::RootCertStore;
 use tokio::time::timeout;
 use weft_host::{Connection, Disk, Host, OpenMode};
@@ -81,26 +80,23 @@ async fn get(host: &Arc<dyn Host>, url: &Uri, config: &JwtConfig) -> Result<Byte
     let roots = if tls { roots(host, config.tls_ca.clone()).await? } else { RootCertStore::empty() };
     let endpoint = InstanceEndpoint { address: address.clone(), tls, ..InstanceEndpoint::default() };
     let Connection { io, .. } = Dialer::with_roots(host.clone(), roots).open(&endpoint, AppProtocol::Http1).await?;
-    let text = |error: hyper::Error| error.to_string();
-    let (mut server, connection) = http1::handshake(TokioIo::new(io)).await.map_err(text)?;
     let target = url.path_and_query().map_or("/", |target| target.as_str());
     let mut request = Request::get(target).header(HOST, address).header(USER_AGENT, "weft").header(ACCEPT, MEDIA_TYPES);
     if let Some(authorization) = authorization {
         request = request.header(AUTHORIZATION, authorization);
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
-    let fetch = async move {
-        let response = server.send_request(request).await.map_err(text)?;
-        if response.status() != StatusCode::OK {
-            let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status());
-            let hint = if is_denied { "; check jwks_token_file" } else { "" };
-            return Err(format!("the response status is {}, not 200{hint}", response.status()));
-        }
-        let body = Limited::new(response.into_body(), BYTES_MAX).collect().await;
-        body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
-    };
-    // The connection's future finishes once `fetch` has dropped the sender.
-    tokio::join!(fetch, connection).0
+    weft_net::one_request::send(io, request, read_key_set).await.map_err(|error| error.to_string())?
+}
+
+async fn read_key_set(response: Response<Incoming>) -> Result<Bytes, String> {
+    if response.status() != StatusCode::OK {
+        let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status());
+        let hint = if is_denied { "; check jwks_token_file" } else { "" };
+        return Err(format!("the response status is {}, not 200{hint}", response.status()));
+    }
+    let body = Limited::new(response.into_body(), BYTES_MAX).collect().await;
+    body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
 }
 
 async fn roots(host: &Arc<dyn Host>, tls_ca: PathBuf) -> Result<RootCertStore, String> {

@@ -9,6 +9,7 @@
 //!   coalesces writes, `SendBody` sends under flow control, and `SendWindow` keeps one unread stream from blocking a
 //!   connection.
 //! - [`http1`]: raw request targets and interim responses, which the `http` crate's types cannot hold.
+//! - [`one_request`]: a client for a single HTTP/1.1 request.
 //!
 //! The crate starts no threads, and runs on its callers' tasks. All sockets and DNS lookups come from `Host`, so the
 //! same code runs in simulations.
@@ -18,3 +19,4 @@ pub mod endpoint;
 pub mod forwarding;
 pub mod http1;
 pub mod http2;
+pub mod one_request;

@@ -57,6 +57,7 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
             COMMON,
             "weft-host",
             "weft-kubernetes-base",
+            "weft-net",
             "weft-sdk",
             "weft-telemetry",
             "weft-tls",

@@ -167,16 +167,8 @@ async fn http(io: Box<dyn Io>, host: &str, path: &str) -> Result<(), CheckError>
         .header(http::header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|error| error.to_string())?;
-    let broken = |error: hyper::Error| format!("HTTP/1.1: {error}");
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(broken)?;
-    let mut response = std::pin::pin!(sender.send_request(request));
-    let response = tokio::select! {
-        biased;
-        response = &mut response => response,
-        // The response may have arrived just before the connection closed.
-        _ = connection => response.await,
-    };
-    let status = response.map_err(broken)?.status();
+    let status = weft_net::one_request::send(io, request, |response| std::future::ready(response.status()));
+    let status = status.await.map_err(|error| format!("HTTP/1.1: {error}"))?;
     let reason = || format!("GET {path} returned {status}");
     match status.as_u16() {
         200..=399 => Ok(()),
