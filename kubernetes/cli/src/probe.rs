@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use http::header::{ACCEPT, CONNECTION, HOST, LOCATION, USER_AGENT};
 use http::{StatusCode, Uri};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Empty, Limited};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
@@ -107,7 +107,7 @@ impl Probe {
 }
 
 impl HttpGet {
-    fn request(&self, address: SocketAddr) -> Result<http::Request<String>> {
+    fn request(&self, address: SocketAddr) -> Result<http::Request<Empty<hyper::body::Bytes>>> {
         let path = self.path.as_deref().unwrap_or_default();
         // Go sends these, but they are not valid in a URI.
         let path = path.replace(' ', "%20").replace('"', "%22").replace('<', "%3C").replace('>', "%3E");
@@ -115,7 +115,7 @@ impl HttpGet {
         for HttpHeader { name, value } in self.http_headers.iter().flatten() {
             request = request.header(name, value.as_deref().unwrap_or_default());
         }
-        let mut request = request.body(String::new())?;
+        let mut request = request.body(Empty::new())?;
         for (name, value) in
             [(HOST, &*address.to_string()), (USER_AGENT, "kube-probe/weft"), (ACCEPT, "*/*"), (CONNECTION, "close")]
         {

@@ -232,7 +232,8 @@ func (ThriftTransport) EnumDescriptor() ([]byte, []int) {
 	return file_weft_v1_services_proto_rawDescGZIP(), []int{2}
 }
 
-// A service, as stored in the registry. It exists as long as it has an instance or settings of its own.
+// A service, as stored in the registry. It exists as long as it has an instance or settings of its own. A Thrift service
+// that balances each call also outlasts its last instance, until a ConfigureService leaves it without settings.
 type Service struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 255 characters. A gRPC service uses its full name ("shop.Cart") or an alias ("shop"). A Thrift service uses
@@ -265,9 +266,11 @@ type Service struct {
 	// Call settings, sorted by `method`, so that those of the whole service come first.
 	Policies []*Policy `protobuf:"bytes,12,rep,name=policies,proto3" json:"policies,omitempty"`
 	// Whether the service exists even without instances and settings, because its last change had `create` set.
-	Retained      bool `protobuf:"varint,13,opt,name=retained,proto3" json:"retained,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Retained bool `protobuf:"varint,13,opt,name=retained,proto3" json:"retained,omitempty"`
+	// Thrift services: whether each client connection gets its own server connection. Otherwise each call is balanced.
+	ThriftSessions bool `protobuf:"varint,130,opt,name=thrift_sessions,json=thriftSessions,proto3" json:"thrift_sessions,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Service) Reset() {
@@ -387,6 +390,13 @@ func (x *Service) GetPolicies() []*Policy {
 func (x *Service) GetRetained() bool {
 	if x != nil {
 		return x.Retained
+	}
+	return false
+}
+
+func (x *Service) GetThriftSessions() bool {
+	if x != nil {
+		return x.ThriftSessions
 	}
 	return false
 }
@@ -1457,11 +1467,9 @@ type ServiceDescription struct {
 	Service   *Service               `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Instances []*Instance            `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
 	// The registered google.protobuf.FileDescriptorSet, if requested. Empty if none is registered.
-	Descriptors []byte `protobuf:"bytes,3,opt,name=descriptors,proto3" json:"descriptors,omitempty"`
-	// Thrift services: whether each client connection gets its own server connection. Otherwise each call is balanced.
-	ThriftSessions bool `protobuf:"varint,130,opt,name=thrift_sessions,json=thriftSessions,proto3" json:"thrift_sessions,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	Descriptors   []byte `protobuf:"bytes,3,opt,name=descriptors,proto3" json:"descriptors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServiceDescription) Reset() {
@@ -1513,13 +1521,6 @@ func (x *ServiceDescription) GetDescriptors() []byte {
 		return x.Descriptors
 	}
 	return nil
-}
-
-func (x *ServiceDescription) GetThriftSessions() bool {
-	if x != nil {
-		return x.ThriftSessions
-	}
-	return false
 }
 
 type Instance struct {
@@ -1700,7 +1701,7 @@ var File_weft_v1_services_proto protoreflect.FileDescriptor
 
 const file_weft_v1_services_proto_rawDesc = "" +
 	"\n" +
-	"\x16weft/v1/services.proto\x12\aweft.v1\x1a\x16weft/v1/policies.proto\"\xdf\x03\n" +
+	"\x16weft/v1/services.proto\x12\aweft.v1\x1a\x16weft/v1/policies.proto\"\x89\x04\n" +
 	"\aService\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12#\n" +
@@ -1716,7 +1717,8 @@ const file_weft_v1_services_proto_rawDesc = "" +
 	" \x01(\rR\ttimeoutMs\x12%\n" +
 	"\x0eoneway_methods\x18\v \x03(\tR\ronewayMethods\x12+\n" +
 	"\bpolicies\x18\f \x03(\v2\x0f.weft.v1.PolicyR\bpolicies\x12\x1a\n" +
-	"\bretained\x18\r \x01(\bR\bretained\"\xa2\x02\n" +
+	"\bretained\x18\r \x01(\bR\bretained\x12(\n" +
+	"\x0fthrift_sessions\x18\x82\x01 \x01(\bR\x0ethriftSessions\"\xa2\x02\n" +
 	"\vHealthCheck\x12#\n" +
 	"\fgrpc_service\x18\x01 \x01(\tH\x00R\vgrpcService\x12\x12\n" +
 	"\x03tcp\x18\x02 \x01(\bH\x00R\x03tcp\x12\x1d\n" +
@@ -1806,12 +1808,11 @@ const file_weft_v1_services_proto_rawDesc = "" +
 	"\x16DescribeServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12)\n" +
-	"\x10with_descriptors\x18\x03 \x01(\bR\x0fwithDescriptors\"\xbd\x01\n" +
+	"\x10with_descriptors\x18\x03 \x01(\bR\x0fwithDescriptors\"\x93\x01\n" +
 	"\x12ServiceDescription\x12*\n" +
 	"\aservice\x18\x01 \x01(\v2\x10.weft.v1.ServiceR\aservice\x12/\n" +
 	"\tinstances\x18\x02 \x03(\v2\x11.weft.v1.InstanceR\tinstances\x12 \n" +
-	"\vdescriptors\x18\x03 \x01(\fR\vdescriptors\x12(\n" +
-	"\x0fthrift_sessions\x18\x82\x01 \x01(\bR\x0ethriftSessions\"\xa3\x04\n" +
+	"\vdescriptors\x18\x03 \x01(\fR\vdescriptors\"\xa3\x04\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +

@@ -1158,19 +1158,20 @@ func (x *TapBatch) GetMissingNodes() []*MissingNode {
 	return nil
 }
 
-// One call, without its bodies, headers, key or query string.
+// One attempt of a call, without its bodies, headers, key or query string.
 type CallSummary struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When the call ended, as Unix time in milliseconds by the clock of `node`.
+	// When the attempt ended, as Unix time in milliseconds by the clock of `node`.
 	AtMs int64 `protobuf:"varint,1,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
 	// The node that the client is connected to.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// The caller's principal.
+	// The caller's name, as in the call statistics.
 	Caller string `protobuf:"bytes,3,opt,name=caller,proto3" json:"caller,omitempty"`
 	// "shop.Cart/Get" for gRPC and Thrift, or "GET /cart/7" for HTTP. At most 256 bytes.
 	Method string `protobuf:"bytes,4,opt,name=method,proto3" json:"method,omitempty"`
-	// The address of the last instance that was tried; empty if none was.
-	Instance string     `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
+	// The address of the instance; empty if none was tried.
+	Instance string `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
+	// The number of this attempt.
 	Attempts uint32     `protobuf:"varint,6,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	Result   CallResult `protobuf:"varint,7,opt,name=result,proto3,enum=weft.v1.CallResult" json:"result,omitempty"`
 	// The `code` label of weft_calls_seconds, such as "OK", "UNAVAILABLE" or "HTTP_5XX".

@@ -157,7 +157,9 @@ Global___ThriftTransport: _TypeAlias = ThriftTransport  # noqa: Y015
 
 @_typing.final
 class Service(_message.Message):
-    """A service, as stored in the registry. It exists as long as it has an instance or settings of its own."""
+    """A service, as stored in the registry. It exists as long as it has an instance or settings of its own. A Thrift service
+    that balances each call also outlasts its last instance, until a ConfigureService leaves it without settings.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -174,6 +176,7 @@ class Service(_message.Message):
     ONEWAY_METHODS_FIELD_NUMBER: _builtins.int
     POLICIES_FIELD_NUMBER: _builtins.int
     RETAINED_FIELD_NUMBER: _builtins.int
+    THRIFT_SESSIONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """1 to 255 characters. A gRPC service uses its full name ("shop.Cart") or an alias ("shop"). A Thrift service uses
     "thrift:" and its IDL name ("thrift:Cart"). An HTTP service uses "http:" and any name ("http:shop").
@@ -189,6 +192,8 @@ class Service(_message.Message):
     """Timeout for calls whose client sets no deadline, in milliseconds. 0 means that the service sets no timeout."""
     retained: _builtins.bool
     """Whether the service exists even without instances and settings, because its last change had `create` set."""
+    thrift_sessions: _builtins.bool
+    """Thrift services: whether each client connection gets its own server connection. Otherwise each call is balanced."""
     @_builtins.property
     def grpc_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a gRPC service, the full service names that calls may use; without an alias, only `name`. Empty for a Thrift
@@ -236,10 +241,11 @@ class Service(_message.Message):
         oneway_methods: _abc.Iterable[_builtins.str] | None = ...,
         policies: _abc.Iterable[_policies_pb2.Policy] | None = ...,
         retained: _builtins.bool = ...,
+        thrift_sessions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance", b"balance", "call_keys", b"call_keys", "descriptors_bytes", b"descriptors_bytes", "grpc_services", b"grpc_services", "idempotent_methods", b"idempotent_methods", "instances", b"instances", "instances_healthy", b"instances_healthy", "name", b"name", "namespace", b"namespace", "oneway_methods", b"oneway_methods", "policies", b"policies", "retained", b"retained", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance", b"balance", "call_keys", b"call_keys", "descriptors_bytes", b"descriptors_bytes", "grpc_services", b"grpc_services", "idempotent_methods", b"idempotent_methods", "instances", b"instances", "instances_healthy", b"instances_healthy", "name", b"name", "namespace", b"namespace", "oneway_methods", b"oneway_methods", "policies", b"policies", "retained", b"retained", "thrift_sessions", b"thrift_sessions", "timeout_ms", b"timeout_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -763,11 +769,8 @@ class ServiceDescription(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     INSTANCES_FIELD_NUMBER: _builtins.int
     DESCRIPTORS_FIELD_NUMBER: _builtins.int
-    THRIFT_SESSIONS_FIELD_NUMBER: _builtins.int
     descriptors: _builtins.bytes
     """The registered google.protobuf.FileDescriptorSet, if requested. Empty if none is registered."""
-    thrift_sessions: _builtins.bool
-    """Thrift services: whether each client connection gets its own server connection. Otherwise each call is balanced."""
     @_builtins.property
     def service(self) -> Global___Service: ...
     @_builtins.property
@@ -778,11 +781,10 @@ class ServiceDescription(_message.Message):
         service: Global___Service | None = ...,
         instances: _abc.Iterable[Global___Instance] | None = ...,
         descriptors: _builtins.bytes = ...,
-        thrift_sessions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["descriptors", b"descriptors", "instances", b"instances", "service", b"service", "thrift_sessions", b"thrift_sessions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["descriptors", b"descriptors", "instances", b"instances", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

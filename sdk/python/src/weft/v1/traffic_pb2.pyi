@@ -572,7 +572,7 @@ Global___TapBatch: _TypeAlias = TapBatch  # noqa: Y015
 
 @_typing.final
 class CallSummary(_message.Message):
-    """One call, without its bodies, headers, key or query string."""
+    """One attempt of a call, without its bodies, headers, key or query string."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -588,16 +588,17 @@ class CallSummary(_message.Message):
     TRACE_FIELD_NUMBER: _builtins.int
     HTTP_STATUS_FIELD_NUMBER: _builtins.int
     at_ms: _builtins.int
-    """When the call ended, as Unix time in milliseconds by the clock of `node`."""
+    """When the attempt ended, as Unix time in milliseconds by the clock of `node`."""
     node: _builtins.str
     """The node that the client is connected to."""
     caller: _builtins.str
-    """The caller's principal."""
+    """The caller's name, as in the call statistics."""
     method: _builtins.str
     """"shop.Cart/Get" for gRPC and Thrift, or "GET /cart/7" for HTTP. At most 256 bytes."""
     instance: _builtins.str
-    """The address of the last instance that was tried; empty if none was."""
+    """The address of the instance; empty if none was tried."""
     attempts: _builtins.int
+    """The number of this attempt."""
     result: Global___CallResult.ValueType
     code: _builtins.str
     """The `code` label of weft_calls_seconds, such as "OK", "UNAVAILABLE" or "HTTP_5XX"."""

@@ -600,13 +600,13 @@ export const TapBatchSchema: GenMessage<TapBatch> = /*@__PURE__*/
   messageDesc(file_weft_v1_traffic, 11);
 
 /**
- * One call, without its bodies, headers, key or query string.
+ * One attempt of a call, without its bodies, headers, key or query string.
  *
  * @generated from message weft.v1.CallSummary
  */
 export type CallSummary = Message<"weft.v1.CallSummary"> & {
   /**
-   * When the call ended, as Unix time in milliseconds by the clock of `node`.
+   * When the attempt ended, as Unix time in milliseconds by the clock of `node`.
    *
    * @generated from field: int64 at_ms = 1;
    */
@@ -620,7 +620,7 @@ export type CallSummary = Message<"weft.v1.CallSummary"> & {
   node: string;
 
   /**
-   * The caller's principal.
+   * The caller's name, as in the call statistics.
    *
    * @generated from field: string caller = 3;
    */
@@ -634,13 +634,15 @@ export type CallSummary = Message<"weft.v1.CallSummary"> & {
   method: string;
 
   /**
-   * The address of the last instance that was tried; empty if none was.
+   * The address of the instance; empty if none was tried.
    *
    * @generated from field: string instance = 5;
    */
   instance: string;
 
   /**
+   * The number of this attempt.
+   *
    * @generated from field: uint32 attempts = 6;
    */
   attempts: number;
