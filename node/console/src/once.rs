@@ -81,7 +81,7 @@ impl UsedTokens {
             return Err(expired());
         }
         if !used.insert(token) {
-            let message = "This form was already submitted, so it did not run again";
+            let message = "This form was already submitted, so it did not run again. Check whether the first submission succeeded";
             return Err(PageError::new(StatusCode::CONFLICT, message));
         }
         if used.len() > TOKENS_MAX

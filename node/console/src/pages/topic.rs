@@ -180,7 +180,7 @@ pub(super) async fn publish(console: &Console, query: &Query, topic: &str, form:
     }
     let text = |name| form.get(name).trim().to_owned();
     let event = Event {
-        key: text("key").into(),
+        key: form.get("key").to_owned().into(),
         r#type: text("type"),
         datacontenttype: text("datacontenttype"),
         data: data.into(),

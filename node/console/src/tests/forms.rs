@@ -36,6 +36,8 @@ async fn a_seek_states_its_effect_and_waits_for_a_confirmation() {
     let fake = fake_cluster(false);
     let stale = post(&fake, seek, "offsets=2-1100&confirmed=99/0").await.body;
     assert!(stale.contains("the group has moved") && stale.contains("100 events"), "{stale}");
+    let recreated = post(&fake, seek, "topic_id=999&offsets=2-1200&confirmed=999/999").await;
+    assert!(recreated.body.contains("created again"), "{}", recreated.body);
     let internal = post(&fake, "/groups/orders.billing.parked/billing/seek", "offsets=0-9&confirmed=9/9").await;
     assert_rejected(&internal, "cannot be moved", "group billing of orders");
     assert!(fake.changes.lock().is_empty());
@@ -141,4 +143,11 @@ async fn a_wrong_token_does_not_lose_the_requested_page() {
     let got = post(&fake, "/sign-in", "token=wrong-token&next=%2Fconsole%2Fgroups").await;
     assert_rejected(&got, "not known", "value=\"/console/groups\"");
     assert!(!got.body.contains("wrong-token"));
+}
+
+#[tokio::test]
+async fn a_key_is_published_with_its_spaces() {
+    let fake = fake_cluster(false);
+    post(&fake, "/topics/orders/publish", "key=a+&data=new").await;
+    assert_eq!(fake.published.lock().take().expect("an event was published").key, "a ");
 }

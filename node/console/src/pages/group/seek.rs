@@ -18,6 +18,8 @@ const POSITIONS: [(&str, &str); 4] =
     [("earliest", "the earliest event"), ("now", "the end"), ("offset", "an offset"), ("time", "a time")];
 /// The field with the offsets that the question was about.
 const OFFSETS: &str = "offsets";
+/// The field with the ID of the topic that the question was about.
+const TOPIC_ID: &str = "topic_id";
 
 pub(super) fn form(query: &Query, topic: &str, group: &str) -> Html {
     let sent = query.rejected_form("seek");
@@ -88,6 +90,7 @@ pub(in crate::pages) async fn seek(
 pub(in crate::pages) struct SeekPlan {
     /// The new position by partition.
     pub(in crate::pages) offsets: BTreeMap<u32, u64>,
+    topic_id: String,
     replays: u64,
     skips: u64,
 }
@@ -102,13 +105,18 @@ impl SeekPlan {
         cursor_of: impl Fn(u32) -> Option<GroupCursor>,
     ) -> Result<SeekPlan, PageError> {
         let described = console.backend().topic(query.namespace(), topic).await?;
+        let topic_id = described.topic.as_ref().map_or(0, |topic| topic.id).to_string();
+        if !["", &topic_id].contains(&form.get(TOPIC_ID)) {
+            let message = "Nothing was changed, because the topic was deleted and created again since you were asked";
+            return Err(PageError::new(StatusCode::CONFLICT, message));
+        }
         // A confirmed seek goes to the offsets that were shown, even if the topic has grown since.
         let targets = match form.get(OFFSETS) {
             "" => targets(console, &described, form).await?,
             shown => parse_offsets(shown)?,
         };
 
-        let mut plan = SeekPlan::default();
+        let mut plan = SeekPlan { topic_id, ..SeekPlan::default() };
         for (partition, target) in targets {
             let count = described.partitions.len();
             let missing = || PageError::invalid(format!("Partition {partition} does not exist: the topic has {count}"));
@@ -144,7 +152,7 @@ impl SeekPlan {
         };
         let offsets = format_offsets(self.offsets.clone());
         let effect = format!("{}/{}", self.replays, self.skips);
-        let answer = &[(OFFSETS, &*offsets), (CONFIRMED, &*effect)];
+        let answer = &[(TOPIC_ID, &*self.topic_id), (OFFSETS, &*offsets), (CONFIRMED, &*effect)];
         Question { title: format!("Move group {group}?"), details, button: "Move the group", answer, back }
             .ask(query, form)
     }
