@@ -276,6 +276,16 @@ fn names_public_routes_until_the_proxies_are_listed() {
 }
 
 #[test]
+fn names_the_agents_whose_clients_leave_the_default_namespace() {
+    let mut state = unaffected();
+    state.service("tcp:db", Policy::default(), &["weft.grants=true"]);
+    state.topics = Ok(vec![Topic { namespace: "default".into(), name: "orders".into(), ..Topic::default() }]);
+    let subjects = ["loopback servers", "closed ports", "agents' namespaces"];
+    let expected = subjects.map(|about| format!("{about}: service shop/tcp:db"));
+    state.expect(&expected.each_ref().map(String::as_str));
+}
+
+#[test]
 fn names_the_services_whose_calls_change() {
     let window = |caller_claim: &str| {
         let durable = Some(DurableCalls { caller_claim: caller_claim.into(), ..DurableCalls::default() });

@@ -73,6 +73,18 @@ pub(super) const RULES: &[Rule] = &[
         find: Some(|state| select(state, |_, instances| instances.iter().any(is_pod))),
     },
     Rule {
+        about: "agents' namespaces",
+        effect: "clients beside these services' agents use the agent's namespace instead of `default`, unless they name one",
+        remedy: "name `default` in the clients that use its topics",
+        find: Some(agents_outside_default),
+    },
+    Rule {
+        about: "Helm chart",
+        effect: "the chart enables TLS, access control and the webhook by default",
+        remedy: "with `helm template` or Argo CD, set access.enforce, tls.enabled and agents.enabled to their current state",
+        find: None,
+    },
+    Rule {
         about: "new agents",
         effect: "an agent lets only DNS and bypassed ports out until a node has responded",
         remedy: "let hosts and pods with egress rules reach the nodes on port 7400",
@@ -84,6 +96,13 @@ pub(super) const RULES: &[Rule] = &[
 fn select(state: &ClusterState, test: fn(&Service, &[Instance]) -> bool) -> Affected {
     let services = state.services.as_ref()?.iter().filter(|(service, instances)| test(service, instances));
     Ok(services.map(|(service, _)| format!("service {}/{}", service.namespace, service.name)).collect())
+}
+
+fn agents_outside_default(state: &ClusterState) -> Affected {
+    if !state.topics.as_ref()?.iter().any(|topic| topic.namespace == "default") {
+        return Ok(Vec::new());
+    }
+    select(state, |service, instances| service.namespace != "default" && instances.iter().any(has_agent))
 }
 
 fn public_routes(state: &ClusterState) -> Affected {

@@ -277,6 +277,7 @@ fn a_header_name_that_is_not_utf8_is_returned_unchanged() {
         producer: None,
         append_time_ms: None,
         compression: Compression::None,
+        takes_ids: true,
         bytes_max: 4_096,
     };
     let packed = pack_records(&RecordBatch::read(&mut &sent[..]).unwrap(), options).unwrap();
