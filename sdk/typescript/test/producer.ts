@@ -18,10 +18,10 @@ async function acceptProducer(node: FakeNode) {
         assert.ok(request.frame.case === "batches" && request.frame.value.batches[0]);
         return request.frame.value.batches[0];
     };
-    const commit = ({ requestId }: pb.EventBatch, offset: bigint, rejectedIndexes: number[] = []) => {
+    const commit = ({ requestId, partition }: pb.EventBatch, offset: bigint, rejectedIndexes: number[] = []) => {
         const error = { code: pb.ErrorCode.SCHEMA_MISMATCH, retry: pb.Retry.NEVER };
         const rejected = rejectedIndexes.map((index) => ({ index, error }));
-        call.write({ answers: [{ requestId, result: { case: "receipt", value: { offset } }, rejected }] });
+        call.write({ answers: [{ requestId, result: { case: "receipt", value: { partition, offset } }, rejected }] });
     };
     const reject = ({ requestId }: pb.EventBatch, code: pb.ErrorCode, retry: pb.Retry) =>
         call.write({ answers: [{ requestId, result: { case: "error", value: { code, retry } } }] });

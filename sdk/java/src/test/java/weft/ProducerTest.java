@@ -70,6 +70,9 @@ public class ProducerTest {
   }
 
   private void answer(EventBatch batch, PublishAnswer.Builder answer) {
+    if (answer.hasReceipt()) {
+      answer.getReceiptBuilder().setPartition(batch.getPartition());
+    }
     stream.send(
         PublishStreamResponse.newBuilder()
             .addAnswers(answer.setRequestId(batch.getRequestId()))
