@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     fn with(text: &str) -> Cluster {
-        let mut cluster = Cluster::at_level(6);
+        let mut cluster = Cluster::at_level(7);
         cluster.apply(text).unwrap();
         cluster
     }
@@ -111,7 +111,7 @@ fn namespaces_survive_an_export() {
 #[test]
 fn omitted_settings_are_reset_and_omitted_objects_stay() {
     let cases = [
-        ("[[topics]]\nname = 'orders'", "dedup_window: \"5m\" -> (default)", "event_bytes_max"),
+        ("[[topics]]\nname = 'orders'", "retention.acked: true -> (default)", "dedup_window"),
         ("[[groups]]\ntopic = 'orders'\nname = 'billing'", "max_deliveries: 5 -> (default)", "handler"),
         ("[[groups]]\ntopic = 'orders'\nname = 'mail'\norder = 'none'", "order: (default) -> \"none\"", "paused"),
         ("[[services]]\nname = 'http:site'", "circuit_breaker: true -> (default)", "routes"),

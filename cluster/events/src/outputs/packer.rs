@@ -27,7 +27,7 @@ impl OutputPacker {
         let limits = Limits {
             batch_bytes: BATCH_BYTES,
             event_bytes: EVENT_BYTES_MAX,
-            ids_alone: output.ids_alone,
+            ids_alone: output.deduplicates,
             ..Limits::default()
         };
         let packer = self.open.entry(destination).or_insert_with(|| Packer::new(limits));
@@ -72,7 +72,7 @@ mod tests {
             (1, Event { deliver_at_ms: 9, ..plain("e") }),
             (2, plain("f")),
         ] {
-            packer.push(RoutedOutput { topic, partition: 0, event: Some(event), ids_alone: true }, Millis(1));
+            packer.push(RoutedOutput { topic, partition: 0, event: Some(event), deduplicates: true }, Millis(1));
         }
         let summary = |batch: OutputBatch| {
             let packed = Batch::parse(batch.packed).unwrap();

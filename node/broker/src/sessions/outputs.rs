@@ -212,7 +212,7 @@ impl OutputRouter {
             let partition = required_partition(&event, topic.partitioner(), topic.partitions, deduplicates);
             let partition = partition.unwrap_or(self.turn % topic.partitions);
             let ids_alone = view.registry.needs_ids_alone(topic);
-            routed.push(RoutedOutput { topic: topic.id, partition, event: Some(event), ids_alone });
+            routed.push(RoutedOutput { topic: topic.id, partition, event: Some(event), deduplicates: ids_alone });
         }
         for (namespace, (bytes, are_tombstones)) in charges {
             self.sessions.within_quota(&self.caller, &namespace, (bytes, self.time_left()), are_tombstones).await?;

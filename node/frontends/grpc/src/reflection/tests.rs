@@ -210,7 +210,7 @@ async fn descriptors_require_call_permission() {
         let answer = send_query(&mut conversation, MessageRequest::FileContainingSymbol(symbol.into())).await;
         assert_ne!(answer, file, "{symbol}");
     }
-    assert_eq!(*queried.lock(), ["shop.Cart"; 2], "the query falls through to the mesh, which reports the denial");
+    assert_eq!(*queried.lock(), ["shop.Cart"], "only a query that names the service reaches the mesh, which denies it");
     let names = conversation.reflection.names(&conversation.caller, "");
     assert_eq!(names.len(), BUILT_IN.services().count(), "{names:?}");
 }
