@@ -42,11 +42,9 @@ pub fn caller<T>(request: &tonic::Request<T>) -> Caller {
     request.extensions().get().cloned().unwrap_or_else(Caller::anonymous)
 }
 
-/// Returns the namespace for a request to Weft's API that names none: that of the caller's agent, which the listener has put into
-/// `headers`. Without an agent it is empty, which means `default`.
-pub fn agent_namespace<'a>(caller: Option<&Caller>, headers: &'a http::HeaderMap) -> &'a str {
-    if !caller.is_some_and(|caller| caller.has_agent) {
-        return "";
-    }
-    headers.get("weft-namespace").and_then(|namespace| namespace.to_str().ok()).unwrap_or_default()
+/// Returns the namespace for a request to Weft's API that names none: its `weft-namespace` header, which the listener sets for a
+/// caller with an agent. Empty means `default`. A value that is not text yields an invalid name, so the request fails.
+pub fn header_namespace(headers: &http::HeaderMap) -> String {
+    let value = headers.get("weft-namespace").map(http::HeaderValue::as_bytes);
+    String::from_utf8_lossy(value.unwrap_or_default()).into_owned()
 }

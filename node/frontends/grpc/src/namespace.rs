@@ -1,4 +1,4 @@
-//! Gives the requests that name no namespace that of their caller's agent.
+//! Gives the requests that name no namespace that of their `weft-namespace` header.
 
 use tonic::Request;
 use weft_proto::v1;
@@ -20,7 +20,7 @@ pub(crate) trait Namespaced {
 
 /// Returns the namespace for those messages of a request that name none. Empty means `default`.
 pub(crate) fn default_of<T>(request: &Request<T>) -> String {
-    weft_api::agent_namespace(request.extensions().get(), request.metadata().as_ref()).to_owned()
+    weft_api::header_namespace(request.metadata().as_ref())
 }
 
 /// Returns the request with its namespace resolved.
@@ -80,17 +80,14 @@ impl Namespaced for v1::SubscribeRequest {
 
 #[cfg(test)]
 mod tests {
-    use weft_cluster_base::caller::Caller;
-
     use super::*;
 
     #[test]
-    fn only_an_agent_sets_the_namespace_and_only_an_empty_one() {
-        for (has_agent, named, expected) in [(true, "", "shop"), (true, "default", "default"), (false, "", "")] {
+    fn the_header_sets_only_an_empty_namespace() {
+        for (named, expected) in [("", "shop"), ("default", "default")] {
             let mut request = Request::new(v1::PublishRequest { namespace: named.into(), ..Default::default() });
-            request.extensions_mut().insert(Caller { has_agent, ..Caller::anonymous() });
             request.metadata_mut().insert("weft-namespace", "shop".parse().expect("it is ASCII"));
-            assert_eq!(resolved(request).into_inner().namespace, expected, "{has_agent} {named}");
+            assert_eq!(resolved(request).into_inner().namespace, expected, "{named}");
         }
     }
 }

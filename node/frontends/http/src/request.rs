@@ -94,13 +94,13 @@ impl RequestContext {
         }
     }
 
-    /// Returns the topic named in the path, in the namespace from the query, or else in that of the caller's agent.
+    /// Returns the topic named in the path, in the namespace from the query, or else in that of the `weft-namespace` header.
     pub(super) fn topic(&self) -> QualifiedName {
         let namespace = match self.get("namespace") {
-            None | Some("") => weft_api::agent_namespace(Some(&self.caller), &self.headers),
-            Some(named) => named,
+            None | Some("") => weft_api::header_namespace(&self.headers),
+            Some(named) => named.to_owned(),
         };
-        QualifiedName { namespace: namespace_or_default(namespace).to_owned(), name: self.path_parameter("topic") }
+        QualifiedName { namespace: namespace_or_default(&namespace).to_owned(), name: self.path_parameter("topic") }
     }
 
     /// Returns the consumer group named in the path.
@@ -117,4 +117,27 @@ impl RequestContext {
 /// Returns an `INVALID_ARGUMENT` problem.
 pub(super) fn invalid(message: impl Into<String>) -> Problem {
     error(ErrorCode::InvalidArgument, message).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn the_query_or_else_the_header_names_the_namespace() {
+        let cases: [(&str, &[u8], &str); 4] =
+            [("", b"", "default"), ("", b"shop", "shop"), ("bank", b"shop", "bank"), ("", b"caf\xe9", "caf\u{fffd}")];
+        for (parameter, header, expected) in cases {
+            let header = (HeaderName::from_static("weft-namespace"), HeaderValue::from_bytes(header).unwrap());
+            let context = RequestContext {
+                caller: Caller::anonymous(),
+                headers: HeaderMap::from_iter([header]),
+                path: BTreeMap::new(),
+                query: BTreeMap::from([("namespace".to_owned(), parameter.to_owned())]),
+            };
+            assert_eq!(context.topic().namespace, expected);
+        }
+    }
 }
