@@ -12,6 +12,7 @@ use futures::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 
+use crate::firewall::{Rule, Traffic};
 use crate::history::{History, HistoryEvent};
 use crate::host::{NodeControl, step};
 use crate::network::Network;
@@ -398,6 +399,14 @@ impl<'a> Cluster<'a> {
                 let to = vec![self.addresses[node]];
                 self.network.block(&self.sim, &from, &to);
                 self.schedule(lasts, ScheduledAction::Unblock(from, to));
+            }
+            Fault::Firewall(rules) => {
+                for Rule { from, to, traffic } in rules {
+                    self.controls[from].firewall.add(self.addresses[to], traffic);
+                    if traffic == Traffic::Tcp {
+                        self.controls[to].firewall.add(self.addresses[from], traffic);
+                    }
+                }
             }
             Fault::Loss { lost_per_mille, doubled_per_mille, lasts } => {
                 self.set_loss(lost_per_mille, doubled_per_mille);

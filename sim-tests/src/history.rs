@@ -13,6 +13,7 @@ use crate::mix::Activity;
 use crate::plan::Expectation;
 use crate::trace;
 use crate::workload::kafka::history::KafkaHistory;
+use crate::workload::progress::Operation;
 
 /// One observation in the history.
 #[derive(Clone, Debug, Serialize)]
@@ -41,6 +42,8 @@ pub enum HistoryEvent {
     Fault { text: String },
     /// The plan's expectation applies from here on.
     Expecting { expects: Expectation },
+    /// The client of one node began, or completed, a round of an operation.
+    Progress { node: usize, operation: Operation },
     /// An operator completed an action.
     Operated { action: Activity, subject: String },
     /// An operator is about to add partitions to a topic, which moves its keys.

@@ -17,6 +17,7 @@ use weft_host::threads::Threads;
 use weft_host::{BlockingWork, BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Workers};
 
 use crate::disk::SimDisk;
+use crate::firewall::Firewall;
 use crate::history::History;
 use crate::net::{self, SimListener, SimUdp};
 
@@ -41,6 +42,7 @@ pub struct NodeControl {
     pub recovers: AtomicBool,
     /// The history in which the node's sockets record their closes.
     pub(crate) history: OnceLock<History>,
+    pub(crate) firewall: Firewall,
     aborted: Mutex<Option<String>>,
     stop: Mutex<CancellationToken>,
     rng: Mutex<StdRng>,
@@ -59,6 +61,7 @@ impl NodeControl {
             feature_level: AtomicU32::new(FEATURE_LEVEL),
             recovers: AtomicBool::new(false),
             history: OnceLock::new(),
+            firewall: Firewall::default(),
             aborted: Mutex::new(None),
             stop: Mutex::default(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),

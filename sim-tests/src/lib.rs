@@ -24,6 +24,7 @@ pub mod cluster;
 pub mod disk;
 pub mod entropy;
 pub mod file_faults;
+pub mod firewall;
 pub mod guarantees;
 pub mod history;
 pub mod host;

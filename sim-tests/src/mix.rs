@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::plan::{ConsumerBehaviour, Expectation, Fault, Plan, STORM};
 use crate::workload::kafka;
-use crate::zones;
+use crate::{firewall, zones};
 
 /// A workload or an operator action. Publishers, a consumer group, gRPC callers and registry writers run in any case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
@@ -75,7 +75,9 @@ pub fn plan(seed: u64, without: &[Activity]) -> Plan {
     let mut chosen: BTreeSet<_> =
         Activity::value_variants().iter().copied().filter(|_| rng.random_bool(probability)).collect();
 
-    let mut plan = if zones::is_outage_seed(seed) {
+    let mut plan = if firewall::is_lasting_seed(seed) {
+        firewall::lasting_plan(seed)
+    } else if zones::is_outage_seed(seed) {
         zones::outage_plan(seed)
     } else if matches!(seed % 9, 2 | 7) {
         // P10 needs a disruption.
@@ -141,6 +143,10 @@ fn remove_conflicts(plan: &Plan, chosen: &mut BTreeSet<Activity>, rng: &mut StdR
         // The outage must be the only failure, and the plan has its own drain. Its disks have no space for restored copies.
         chosen.retain(|it| !matches!(it, RestartNodes | Drain | Backups));
     }
+    if plan.expects == Expectation::Progress {
+        // A node that stops may be the only path between two others.
+        chosen.retain(|it| !matches!(it, RestartNodes | Drain));
+    }
     if plan.nodes == 3 {
         chosen.remove(&Drain);
     }
@@ -165,6 +171,8 @@ impl Plan {
         // With a delivery limit, an event that a consumer does not settle in time can disappear without a trace in the history.
         let reliable =
             ConsumerBehaviour { leaves_per_mille: 0, forgets_per_mille: 0, nacks_per_mille: 0, ..self.group };
+        let has_kafka_clients =
+            has(Activity::KafkaGroups) || has(Activity::Transactions) || self.expects == Expectation::Progress;
         Plan {
             group: if has(Activity::Selective) { reliable } else { self.group },
             work: has(Activity::Handled),
@@ -174,7 +182,7 @@ impl Plan {
             // A restarted instance is killed without ending its sessions first.
             thrift_sessions: self.seed % 5 < 3 && !has(Activity::RestartInstances),
             counter_callers: if has(Activity::OwnedKeys) { 3 } else { 0 },
-            kafka_port: (has(Activity::KafkaGroups) || has(Activity::Transactions)).then_some(kafka::PORT),
+            kafka_port: has_kafka_clients.then_some(kafka::PORT),
             enforces_access: has(Activity::RotateTokens),
             // Without producers, a slower publisher would leave partitions idle for so long that they appear unavailable.
             slowdown: if self.producers == 0 { 1 } else { (1 + activities.len() as u32 / 2).min(4) },

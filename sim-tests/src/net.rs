@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 use weft_host::{BoxFuture, Connection, Listener};
 
+use crate::firewall::Traffic;
 use crate::history::HistoryEvent;
 use crate::host::NodeControl;
 use crate::trace;
@@ -85,7 +86,8 @@ impl AsyncUdpSocket for SimUdp {
 
     fn try_send(&self, transmit: &Transmit) -> io::Result<()> {
         // max_transmit_segments is 1, so a transmit is one datagram.
-        let copies = if self.control.is_gone() { 0 } else { self.control.copies() };
+        let is_dropped = self.control.is_gone() || self.control.firewall.drops(transmit.destination.ip(), Traffic::Udp);
+        let copies = if is_dropped { 0 } else { self.control.copies() };
         let Some(socket) = self.open.state().socket.clone() else { return Ok(()) };
         for _ in 0..copies {
             trace::sent("udp", &self.control.name, Some(transmit.destination), transmit.contents);
@@ -174,6 +176,9 @@ impl Listener for SimListener {
 
 /// Opens a connection from the current host. `control` is `None` for a client.
 pub(crate) async fn connect(control: Option<Arc<NodeControl>>, to: SocketAddr) -> io::Result<SimTcp> {
+    if control.as_ref().is_some_and(|control| control.firewall.drops(to.ip(), Traffic::Tcp)) {
+        std::future::pending::<()>().await;
+    }
     Ok(SimTcp::new(control, TcpStream::connect(to).await?))
 }
 
@@ -225,6 +230,11 @@ impl AsyncWrite for SimTcp {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         if self.control.as_ref().is_some_and(|control| control.is_gone()) {
             return Poll::Pending;
+        }
+        if let (Some(control), Ok(remote)) = (&self.control, self.remote())
+            && control.firewall.drops(remote.ip(), Traffic::Tcp)
+        {
+            return Poll::Ready(Ok(data.len()));
         }
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, data))?;
         self.written_bytes += written as u64;

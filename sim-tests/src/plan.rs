@@ -7,6 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 
+use crate::firewall::Rule;
 use crate::mix::Activity;
 use crate::settings::{self, Setting};
 
@@ -106,6 +107,8 @@ pub enum Expectation {
     ZoneTolerance,
     /// All disruptions are planned, so no client may get an error (P10).
     NoErrors,
+    /// Every node reaches a majority, so the clients of every node must make progress (P20).
+    Progress,
 }
 
 /// How consumers of the group behave while the storm lasts.
@@ -163,6 +166,8 @@ pub enum Fault {
     OneWay { from: usize, lasts: Duration },
     /// Messages from the other nodes to `node` are lost. The opposite direction works.
     Deaf { node: usize, lasts: Duration },
+    /// Some traffic between nodes is dropped for the rest of the run, also after the storm.
+    Firewall(Vec<Rule>),
     /// Every node drops and duplicates some datagrams.
     Loss { lost_per_mille: u32, doubled_per_mille: u32, lasts: Duration },
     /// Messages take up to this long.
@@ -239,7 +244,7 @@ impl Fault {
             | Fault::Stop { .. } => Duration::from_secs(1),
             Fault::OldDisk { later, away, .. } => *later + *away,
             Fault::Challenge { patience, .. } => *patience + CHALLENGE_DOWNTIME,
-            Fault::Clock { .. } => Duration::ZERO,
+            Fault::Clock { .. } | Fault::Firewall(_) => Duration::ZERO,
         }
     }
 }

@@ -29,7 +29,8 @@ impl Links {
         let certificate = credentials.certificate();
         let settings =
             tls::settings(&inner.host, &inner.config, &inner.me, credentials).map_err(|error| error.to_string())?;
-        inner.endpoint.set_server_config(Some(settings.server));
+        inner.endpoint.set_server_config(Some(settings.server.clone()));
+        *inner.server.lock() = settings.server;
         *inner.client.lock() = settings.client;
         *inner.tcp_tls.lock() = settings.tcp;
         inner.metrics.set_authorities(&certificate, inner.host.wall());

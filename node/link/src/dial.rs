@@ -15,8 +15,8 @@ use weft_proto::internal::v1::Hello;
 
 use super::frame::FrameReader;
 use super::hello::{self, HELLO_BYTES_MAX};
-use super::peers::{Link, PeerSlot, Refusal, code};
-use super::{Inner, KIND_HELLO, Lane, LinkError, Peer, open_stream};
+use super::peers::{Link, Path, PeerSlot, Refusal, code};
+use super::{Inner, KIND_HELLO, Lane, LinkError, Peer, open_stream, tunnel};
 
 /// The node with the higher ID delays its first dial by this long, so that usually only one link is created.
 const FIRST_DIAL_DELAY: Duration = Duration::from_millis(200);
@@ -58,9 +58,18 @@ pub(super) enum DialError {
 
 /// Maintains the link to a peer until the peer is forgotten. An on-demand link is dialled only when a request needs it.
 pub(super) async fn maintain(inner: Arc<Inner>, slot: Arc<PeerSlot>) {
+    tokio::select! {
+        biased;
+        () = maintain_direct(&inner, &slot) => {}
+        () = tunnel::maintain(&inner, &slot) => {}
+    }
+}
+
+/// Dials until the peer has a direct link, also while a tunnel serves.
+async fn maintain_direct(inner: &Arc<Inner>, slot: &Arc<PeerSlot>) {
     let mut links = slot.link.subscribe();
     if inner.me.id > slot.id && !slot.is_on_demand() {
-        pause(&slot, FIRST_DIAL_DELAY).await;
+        pause(slot, FIRST_DIAL_DELAY).await;
     }
     let mut failures = 0;
     let mut name = None;
@@ -68,9 +77,11 @@ pub(super) async fn maintain(inner: Arc<Inner>, slot: Arc<PeerSlot>) {
         // Clear the flag before checking the link, so that a request that sets it later either finds a link or is seen
         // in the next iteration.
         let is_wanted = slot.wanted.swap(false, Ordering::AcqRel);
-        let linked = links.borrow_and_update().as_ref().map(|link| link.peer.name.clone());
-        if linked.is_some() {
-            (failures, name) = (0, linked);
+        let linked = links.borrow_and_update().as_ref().map(|link| (link.peer.name.clone(), link.path));
+        let path = linked.as_ref().map(|(_, path)| *path);
+        name = linked.map(|(name, _)| name).or(name);
+        if path == Some(Path::Udp) {
+            failures = 0;
             *slot.failing_since.lock() = None;
             // A dial may have failed while the peer was connecting to this node.
             slot.dial_failed.store(false, Ordering::Release);
@@ -80,11 +91,11 @@ pub(super) async fn maintain(inner: Arc<Inner>, slot: Arc<PeerSlot>) {
             }
             continue;
         }
-        if slot.is_on_demand() && !is_wanted {
+        if slot.is_on_demand() && !is_wanted && path.is_none() {
             let since = Instant::now();
-            pause(&slot, UNWANTED_MAX).await;
+            pause(slot, UNWANTED_MAX).await;
             if since.elapsed() >= UNWANTED_MAX {
-                if inner.evict_if_unused(&slot, name.as_deref()) {
+                if inner.evict_if_unused(slot, name.as_deref()) {
                     return;
                 }
                 failures = 0;
@@ -104,11 +115,11 @@ pub(super) async fn maintain(inner: Arc<Inner>, slot: Arc<PeerSlot>) {
         let result = if taken {
             Err(DialError::Failed("a different node is at this address".into()))
         } else {
-            dial(&inner, address).await
+            dial(inner, address).await
         };
         if let Err(error) = &result {
             let since = slot.failing_since.lock().take().map_or_else(Instant::now, |(since, _)| since);
-            *slot.failing_since.lock() = Some((since, error.to_string()));
+            *slot.failing_since.lock() = slot.current().is_none().then(|| (since, error.to_string()));
         }
         let least = match result {
             Ok(peer) if peer.id == slot.id => continue,
@@ -128,7 +139,7 @@ pub(super) async fn maintain(inner: Arc<Inner>, slot: Arc<PeerSlot>) {
         }
         let backoff = Backoff::doubling(inner.config.backoff_min, inner.config.backoff_max);
         let roll = inner.rng.lock().roll();
-        pause(&slot, backoff.pause(failures, roll).max(Backoff::doubling(least, least).pause(0, roll))).await;
+        pause(slot, backoff.pause(failures, roll).max(Backoff::doubling(least, least).pause(0, roll))).await;
         failures = failures.saturating_add(1);
         if failures >= DIALS_MAX {
             slot.wanted.store(false, Ordering::Release);
@@ -142,18 +153,18 @@ async fn pause(slot: &PeerSlot, pause: Duration) {
         () = sleep(pause) => {}
         () = slot.wake.notified() => {}
         () = slot.forgotten.cancelled() => {}
-        _ = links.wait_for(|link| link.is_some()) => {}
+        _ = links.wait_for(|link| link.as_ref().is_some_and(|link| link.path == Path::Udp)) => {}
     }
 }
 
-/// Dials an address and returns the peer. An existing link to that address is reused.
+/// Dials an address and returns the peer. An existing direct link to that address is reused.
 pub(super) async fn dial(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialError> {
     let turn = inner.table().dials.entry(address).or_insert_with(|| Arc::new(Semaphore::new(1))).clone();
     let result = {
         let _turn = turn.acquire().await.map_err(|_| DialError::Failed("the node is shutting down".into()))?;
         match inner.link_at(address) {
-            Some(link) => Ok(link.peer.clone()),
-            None => dial_now(inner, address).await,
+            Some(link) if link.path == Path::Udp => Ok(link.peer.clone()),
+            _ => dial_now(inner, address).await,
         }
     };
     // Only the table and this call hold the semaphore, so no other dial is waiting.
@@ -165,23 +176,7 @@ pub(super) async fn dial(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer
         inner.table().at.insert(address, peer.id);
     }
     if let Err(error) = &result {
-        inner.metrics.dials_failed.inc();
-        if let DialError::Duplicate(reason) = error {
-            inner.record_duplicate_rejection(reason);
-        }
-        if let DialError::Outdated(reason) = error {
-            inner.ledger.mark_outdated(&format!("{address}: {reason}"));
-        }
-        if let DialError::Foreign(reason) = error {
-            *inner.foreign.lock() = Some(format!("{address}: {reason}"));
-        }
-        if let DialError::Refused(_, reason)
-        | DialError::Foreign(reason)
-        | DialError::Duplicate(reason)
-        | DialError::Outdated(reason) = error
-        {
-            inner.refuse(&format!("{address}: {reason}"));
-        }
+        inner.record_failure(address, error);
     }
     result
 }
@@ -191,6 +186,15 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
         .endpoint
         .connect_with(inner.client.lock().clone(), address, "weft")
         .map_err(|error| DialError::Failed(error.to_string()))?;
+    establish(inner, connecting, Path::Udp).await
+}
+
+/// Completes a connection that this node has begun, and registers it as a link.
+pub(super) async fn establish(
+    inner: &Arc<Inner>,
+    connecting: quinn::Connecting,
+    path: Path,
+) -> Result<Peer, DialError> {
     let deadline = Instant::now() + inner.config.handshake_timeout;
     let shake = async {
         let connection = connecting.await.map_err(dial_error)?;
@@ -222,7 +226,7 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
         }
     };
     let peer = check(inner, &connection, &hello).map_err(refuse)?;
-    let link = Arc::new(Link::new(connection.clone(), peer.clone(), hello.cluster_id, true, inner));
+    let link = Arc::new(Link::new(connection.clone(), peer.clone(), hello.cluster_id, true, path, inner));
     record_hello_clock(inner, &link, &hello, deadline);
     inner.register(link).await.map_err(refuse)?;
     Ok(peer)
@@ -245,11 +249,7 @@ pub(super) async fn accept(inner: Arc<Inner>) {
         }
         let accepting = inner.clone();
         inner.tasks.spawn("link handshake", async move {
-            let from = incoming.remote_address();
-            if let Err(reason) = shake_hands(&accepting, incoming).await {
-                accepting.metrics.handshakes_failed.inc();
-                accepting.refuse(&format!("{}: {reason}", from.ip()));
-            }
+            accept_link(&accepting, incoming, Path::Udp).await;
             drop(permit);
         });
     }
@@ -259,7 +259,19 @@ pub(super) async fn accept(inner: Arc<Inner>) {
     }
 }
 
-async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<(), String> {
+/// Completes a connection that a peer has begun, and registers it as a link.
+pub(super) async fn accept_link(inner: &Arc<Inner>, incoming: quinn::Incoming, path: Path) {
+    let from = match path {
+        Path::Udp => incoming.remote_address().ip().to_string(),
+        Path::Tunnel => "a tunnel".to_owned(),
+    };
+    if let Err(reason) = shake_hands(inner, incoming, path).await {
+        inner.metrics.handshakes_failed.inc();
+        inner.refuse(&format!("{from}: {reason}"));
+    }
+}
+
+async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming, path: Path) -> Result<(), String> {
     let shake = async {
         let connection =
             incoming.await.map_err(|error| certificate_error(&error).unwrap_or_else(|| error.to_string()))?;
@@ -280,7 +292,7 @@ async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming) -> Result<()
         refusal.reason().to_owned()
     };
     let peer = check(inner, &connection, &hello).map_err(refuse)?;
-    let link = Arc::new(Link::new(connection.clone(), peer, hello.cluster_id, false, inner));
+    let link = Arc::new(Link::new(connection.clone(), peer, hello.cluster_id, false, path, inner));
     record_hello_clock(inner, &link, &hello, deadline);
     inner.announce().await;
     inner.register(link).await.map_err(refuse)?;
@@ -383,6 +395,20 @@ fn certificate_error(error: &ConnectionError) -> Option<String> {
 }
 
 impl Inner {
+    /// Counts a failed dial, and acts on what a rejection says about this node.
+    pub(super) fn record_failure(&self, address: SocketAddr, error: &DialError) {
+        self.metrics.dials_failed.inc();
+        let description = format!("{address}: {error}");
+        match error {
+            DialError::Failed(_) => return,
+            DialError::Refused(..) => {}
+            DialError::Duplicate(reason) => self.record_duplicate_rejection(reason),
+            DialError::Outdated(_) => self.ledger.mark_outdated(&description),
+            DialError::Foreign(_) => *self.foreign.lock() = Some(description.clone()),
+        }
+        self.refuse(&description);
+    }
+
     /// Counts a rejection and logs each distinct reason once.
     pub(super) fn refuse(&self, reason: &str) {
         self.metrics.refused.inc();

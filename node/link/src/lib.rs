@@ -9,7 +9,7 @@
 //! A connection starts with a Hello in each direction. A peer is rejected if its name differs from its certificate, if
 //! it belongs to another cluster, if a running node has the same name or ID (`duplicates`), or if it runs on an old
 //! copy of its data directory (`starts`). Links are redialled until the peer is forgotten, except those with edge
-//! nodes, which exist only on demand.
+//! nodes, which exist only on demand. A peer that UDP does not reach is linked through a `tunnel`.
 //!
 //! Each peer has a status ([`Verdict`]): up, suspect or dead. `weft_cluster_membership::link` derives it from traffic and pings. A
 //! TCP liveness connection (`tripwire`) triggers a probe as soon as the peer's process exits.
@@ -17,7 +17,7 @@
 //! # Invariants
 //!
 //! - At most one link per peer is used for new requests. If both nodes dial, both keep the link that the lower node ID
-//!   dialled.
+//!   dialled. Of a direct link and one in a tunnel, both keep the newer.
 //! - Only the link in use monitors a peer's status, and it corrects a status that an earlier link left.
 //! - On one link, the requests of a lane and Raft group that fit a frame reach the handler in the order in which they were first
 //!   polled. One that has failed with `Lost` may still arrive after later ones. Calls have no order.
@@ -70,12 +70,13 @@ mod tests;
 mod tls;
 mod transport;
 mod tripwire;
+mod tunnel;
 
 use bind::{bind_both, report};
 pub use config::{LinkConfig, MTU_MAX, MTU_MIN};
 pub use frame::{FrameReceiver, FrameSender, count_frames};
 use metrics::Metrics;
-use peers::{Table, code};
+use peers::{Path, Table, code};
 pub use starts::{StartHistory, StartStore, Starts};
 use stripe::{Stripe, StripeCounts};
 pub use weft_cluster_membership::link::Verdict;
@@ -93,6 +94,10 @@ const KIND_SINGLE_REQUEST: u8 = 3;
 const KIND_TCP_CONTROL: u8 = 4;
 /// Stream kind: the control stream of a TCP connection for a lane's dedicated streams.
 const KIND_MULTIPLEXER_CONTROL: u8 = 5;
+/// Stream kind: a tunnel that the receiver relays to a third node.
+const KIND_RELAY: u8 = 6;
+/// Stream kind: a tunnel that the sender relays from a third node.
+const KIND_TUNNEL: u8 = 7;
 /// The largest SWIM packet.
 const GOSSIP_BYTES_MAX: usize = 64 * 1024;
 /// How long `open` and `gossip` wait for a link that is not up.
@@ -285,6 +290,7 @@ struct Inner {
     level: AtomicU32,
     endpoint: quinn::Endpoint,
     client: Mutex<quinn::ClientConfig>,
+    server: Mutex<quinn::ServerConfig>,
     tcp_tls: Mutex<tls::TcpSettings>,
     tickets: tcp::Tickets,
     certificate: Mutex<Certificate>,
@@ -344,7 +350,8 @@ impl Links {
         }
         let certificate = credentials.certificate();
         let settings = tls::settings(&host, &config, &me, credentials)?;
-        let (endpoint, listener, granted) = bind_both(&host, &config, bind, settings.endpoint, settings.server).await?;
+        let server = settings.server.clone();
+        let (endpoint, listener, granted) = bind_both(&host, &config, bind, settings.endpoint, server).await?;
         if me.peer_address.port() == 0 {
             me.peer_address.set_port(endpoint.local_addr()?.port());
         }
@@ -361,6 +368,7 @@ impl Links {
             me,
             endpoint,
             client: Mutex::new(settings.client),
+            server: Mutex::new(settings.server),
             tcp_tls: Mutex::new(settings.tcp),
             tickets: tcp::Tickets::default(),
             certificate: Mutex::new(certificate),
@@ -429,7 +437,10 @@ impl Links {
     /// # Errors
     /// `NotSent(NodeId(0))` if no node responded, or `Refused` if either node rejects the other.
     pub async fn dial(&self, at: SocketAddr) -> Result<Peer, LinkError> {
-        Ok(dial::dial(&self.inner, at).await?)
+        match self.inner.link_at(at) {
+            Some(link) if link.path == Path::Tunnel => Ok(link.peer.clone()),
+            _ => Ok(dial::dial(&self.inner, at).await?),
+        }
     }
 
     /// Forgets a node and closes its link.
@@ -496,6 +507,13 @@ impl Links {
             missing.filter(|(since, _)| since.elapsed() >= least).map(|(_, reason)| (slot.id, reason))
         };
         slots.into_iter().filter(|slot| slot.current().is_none()).filter_map(of).collect()
+    }
+
+    /// Returns the peers that are linked only through a tunnel.
+    pub fn tunnelled_peers(&self) -> BTreeSet<NodeId> {
+        let slots: Vec<_> = self.inner.table().slots.values().cloned().collect();
+        let links = slots.iter().filter_map(|slot| slot.current());
+        links.filter(|link| link.path == Path::Tunnel).map(|link| link.peer.id).collect()
     }
 
     /// Watches the status of all peers.

@@ -46,6 +46,15 @@ pub(super) mod code {
     pub(in super::super) const OLD: VarInt = VarInt::from_u32(8);
     /// The peer is rejected, because it belongs to another cluster.
     pub(in super::super) const FOREIGN: VarInt = VarInt::from_u32(9);
+    /// The link's path has failed, although the peer may be running.
+    pub(in super::super) const SILENT: VarInt = VarInt::from_u32(10);
+}
+
+/// How the packets of a link travel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Path {
+    Udp,
+    Tunnel,
 }
 
 /// One connection to a peer whose Hello was accepted.
@@ -58,6 +67,7 @@ pub(super) struct Link {
     pub(super) opened_at: Instant,
     /// Whether this node dialled it.
     pub(super) dialled: bool,
+    pub(super) path: Path,
     /// Whether either node is an edge node, in which case the link is closed when unused.
     pub(super) on_demand: bool,
     /// Whether the link takes no new requests, usually because another link to the peer replaced it. It is closed once
@@ -79,7 +89,14 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(connection: Connection, peer: Peer, cluster: u64, dialled: bool, inner: &Inner) -> Self {
+    pub(super) fn new(
+        connection: Connection,
+        peer: Peer,
+        cluster: u64,
+        dialled: bool,
+        path: Path,
+        inner: &Inner,
+    ) -> Self {
         let requests = inner.metrics.requests.get_or_create_owned(&PeerLabel { peer: peer.name.clone() });
         Link {
             connection,
@@ -89,6 +106,7 @@ impl Link {
             cluster,
             opened_at: Instant::now(),
             dialled,
+            path,
             retired: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             probe: Notify::new(),
@@ -164,6 +182,8 @@ pub(super) struct PeerSlot {
     last_peer: Mutex<Option<Peer>>,
     /// Open links that take no new requests.
     retired: Mutex<Vec<Arc<Link>>>,
+    /// Whether the peer's status is `Up`.
+    pub(super) is_up: AtomicBool,
     /// Whether the peer is dead, in which case requests do not wait for a link.
     pub(super) dead: AtomicBool,
     /// Whether the last on-demand dial failed, in which case requests do not wait either.
@@ -189,6 +209,7 @@ impl PeerSlot {
             link: watch::Sender::new(None),
             last_peer: Mutex::default(),
             retired: Mutex::default(),
+            is_up: AtomicBool::new(false),
             dead: AtomicBool::new(false),
             dial_failed: AtomicBool::new(false),
             failing_since: Mutex::default(),
@@ -416,12 +437,17 @@ impl Inner {
         slot.link.send_modify(|current| match current.take() {
             Some(old) if old.is_closed() => *current = Some(link.clone()),
             Some(old) if old.peer.generation < generation => {
-                superseded = Some(old);
+                superseded = Some((old, code::SUPERSEDED, "a newer generation of this node has connected"));
+                *current = Some(link.clone());
+            }
+            // A direct link can look healthy from one end.
+            Some(old) if (old.path, link.path) == (Path::Udp, Path::Tunnel) => {
+                superseded = Some((old, code::SILENT, "it responds only on another path"));
                 *current = Some(link.clone());
             }
             // If both nodes dialled, both ends keep the same link. If one node dialled twice, it has lost its first
             // link.
-            Some(old) if old.preferred(me) && !link.preferred(me) => {
+            Some(old) if old.path == link.path && old.preferred(me) && !link.preferred(me) => {
                 slot.retire(link.clone());
                 *current = Some(old);
             }
@@ -431,14 +457,17 @@ impl Inner {
             }
             None => *current = Some(link.clone()),
         });
-        if let Some(old) = superseded {
-            old.connection.close(code::SUPERSEDED, b"a newer generation of this node has connected");
+        if let Some((old, code, reason)) = superseded {
+            old.connection.close(code, reason.as_bytes());
         }
         self.metrics.connects.get_or_create(&link.label()).inc();
         tracing::info!(
             peer = link.peer.name, node = %id, %generation, address = %link.peer.peer_address,
             dialled = link.dialled, "link up"
         );
+        if link.path == Path::Tunnel {
+            tracing::warn!(peer = link.peer.name, "UDP does not reach the peer, so its link uses a slower tunnel");
+        }
         self.set_verdict(&slot, &link.peer, Verdict::Up, "it is connected");
         self.tasks.spawn("link", super::serve::run(self.clone(), slot.clone(), link.clone()));
         if link.dialled {
@@ -539,6 +568,7 @@ impl Inner {
             if !holds() {
                 return false;
             }
+            slot.is_up.store(verdict == Verdict::Up, Ordering::Release);
             slot.dead.store(verdict == Verdict::Dead, Ordering::Release);
             if !verdict.is_news(peer.generation, verdicts.get(&peer.id).copied()) {
                 return false;
@@ -550,8 +580,8 @@ impl Inner {
             }
             true
         });
-        if verdict == Verdict::Dead {
-            // Wake the requests that are waiting for a link, so that they fail.
+        if is_news || verdict == Verdict::Dead {
+            // Wake the search for a tunnel, and the requests that are waiting for a dead peer's link, so that they fail.
             slot.link.send_modify(|_| {});
         }
         if !is_news {

@@ -19,9 +19,10 @@ use super::mtu::MtuWatch;
 use super::peers::{Link, PeerSlot, code, log_dead};
 use super::stripe::Stripe;
 use super::transport::StreamHalves;
+use super::tunnel::{self, Tunnel};
 use super::{
-    GOSSIP_BYTES_MAX, Inner, KIND_MULTIPLEXER_CONTROL, KIND_REQUESTS, KIND_SINGLE_REQUEST, KIND_STREAM,
-    KIND_TCP_CONTROL, Lane, LinkStream, Verdict, lane, multiplex, pieces, tcp,
+    GOSSIP_BYTES_MAX, Inner, KIND_MULTIPLEXER_CONTROL, KIND_RELAY, KIND_REQUESTS, KIND_SINGLE_REQUEST, KIND_STREAM,
+    KIND_TCP_CONTROL, KIND_TUNNEL, Lane, LinkStream, Verdict, lane, multiplex, pieces, tcp,
 };
 
 /// A ping that QUIC's own acknowledgement answers.
@@ -323,6 +324,9 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
             KIND_MULTIPLEXER_CONTROL if link.has_stripes() => {
                 tcp::serve(inner, link, stripe, (send, receive), multiplex::serve).await;
             }
+            // The dialler sees the end of a failed tunnel, and logs it.
+            KIND_RELAY => drop(tunnel::relay(&inner, Tunnel::on_link(&link, (send, receive))).await),
+            KIND_TUNNEL => drop(tunnel::accept(&inner, Tunnel::on_link(&link, (send, receive))).await),
             kind => inner.broken_stream(from, lane, &format!("it opened a stream of unknown kind {kind}")),
         }
     });

@@ -102,7 +102,7 @@ pub(super) fn settings(
 
 /// The reset key is derived from the data directory's secret, so a restarted node can reset its peers' old connections.
 /// They then notice within 20 ms rather than after the idle timeout.
-fn endpoint(host: &Arc<dyn Host>, config: &LinkConfig, me: &LocalNode) -> io::Result<EndpointConfig> {
+pub(super) fn endpoint(host: &Arc<dyn Host>, config: &LinkConfig, me: &LocalNode) -> io::Result<EndpointConfig> {
     let secret = hmac::Key::new(hmac::HMAC_SHA256, &me.secret);
     let reset = hmac::sign(&secret, b"weft link reset key");
     let mut endpoint = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, reset.as_ref())));

@@ -150,4 +150,18 @@ features! {
     BatchedIds = 7,
     /// The registry rejects a change that makes one route public in two namespaces.
     ExclusivePublicRoutes = 7,
+    /// A node relays and accepts tunnels. This depends on the level that the node supports, not on the cluster's.
+    Tunnels = 7,
+    /// A checkpoint stores the large parts of a shard's state separately, and rewrites only those that changed.
+    CheckpointParts = 7,
+    /// Any node accepts the acks of polled deliveries, and a group records the consumers that its events have outlived.
+    ConsumerSessions = 7,
+    /// A job can be postponed or cancelled, and a group can keep the results of its jobs.
+    JobStates = 7,
+    /// A switch expires until its source is sealed, and carries the source's term.
+    ExpiringSwitches = 7,
+    /// A topic's size limit applies to compressed Kafka batches.
+    CompressedBatchLimits = 7,
+    /// The registry rejects public routes of two namespaces that overlap, and event IDs and producers belong to their publisher.
+    TenantScopes = 7,
 }

@@ -13,6 +13,7 @@ pub mod p16_transactions;
 pub mod p17_zone_loss;
 pub mod p18_backups;
 pub mod p1_durable;
+pub mod p20_progress;
 pub mod p2_identical;
 pub mod p3_once_in;
 pub mod p4_at_least_once_out;
@@ -122,6 +123,7 @@ const CHECKERS: &[Checker] = {
                 ("backups with transactions", p18_backups::with_transactions),
             ],
         },
+        Checker { guarantee: "P20", check: p20_progress::check, subjects: &[("rounds", count!(Progress { .. }))] },
         Checker {
             guarantee: "Kafka",
             check: kafka::check,

@@ -20,7 +20,7 @@ use super::kafka::{self, KafkaWorkload};
 use super::operator::{Operator, TokenFile};
 use super::pipeline::{Pipeline, Processor};
 use super::queries::{connect, create_topic};
-use super::{Phase, TOPIC, WorkloadContext, backups, calls, durable, jobs, locks, ms};
+use super::{Phase, TOPIC, WorkloadContext, backups, calls, durable, jobs, locks, ms, progress};
 use crate::history::HistoryEvent;
 use crate::mix::Activity;
 use crate::plan::Expectation;
@@ -64,6 +64,9 @@ impl MixedWorkloads {
         }
         if plan.expects == Expectation::NoErrors {
             jobs::start(shared, &client).await;
+        }
+        if plan.expects == Expectation::Progress {
+            progress::start(shared, &client).await;
         }
         let mut transactions = None;
         if plan.has(Activity::Transactions) {

@@ -15,6 +15,7 @@ pub mod locks;
 mod mixed;
 mod operator;
 pub mod pipeline;
+pub mod progress;
 mod publish;
 pub mod queries;
 mod registry;

@@ -24,6 +24,7 @@ mod event_batches;
 mod failing_instances;
 mod feeds;
 mod filters;
+mod firewalls;
 mod follower_reads;
 mod groups;
 mod handler_results;

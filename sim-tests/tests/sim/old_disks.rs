@@ -67,7 +67,7 @@ fn old_copy_meets_uninformed_peer(seed: u64, late: u64) -> Plan {
         (ms(3_500), Fault::Kill { node: 2, away: ms(300) }),
         (ms(8_400), Fault::Cut { nodes: [0, 2], lasts: ms(100 + late) }),
     ];
-    plan(seed, ms(18_000), faults)
+    crate::scenarios::without_relays(plan(seed, ms(18_000), faults))
 }
 
 #[test]

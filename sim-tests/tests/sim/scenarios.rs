@@ -17,6 +17,11 @@ pub(crate) fn plan(seed: u64, storm: Duration, faults: Vec<(Duration, Fault)>) -
     Plan { storm, faults, ..Plan::calm(seed) }
 }
 
+/// Returns the plan with nodes of the last release's level, between which a cut link stays cut.
+pub(crate) fn without_relays(plan: Plan) -> Plan {
+    Plan { feature_level: weft_cluster_base::SERVING_LEVEL_MIN, ..plan }
+}
+
 /// Converts configuration keys and their values to a plan's settings.
 pub(crate) fn settings(values: &[(&str, &str)]) -> Vec<(String, String)> {
     values.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -420,7 +425,11 @@ fn longest_wait(verdict: &RunReport, from: Duration, lasts: Duration) -> Duratio
 fn node_cut_off_from_a_leader_redirects_its_publishers() {
     const LASTS: Duration = ms(21_000);
     let cut = Fault::Cut { nodes: [0, 1], lasts: LASTS };
-    let verdict = run_checked(Plan { partitions: 6, producers: 1, ..plan(61, ms(24_000), vec![(ms(3_000), cut)]) });
+    let verdict = run_checked(without_relays(Plan {
+        partitions: 6,
+        producers: 1,
+        ..plan(61, ms(24_000), vec![(ms(3_000), cut)])
+    }));
     let waited = longest_wait(&verdict, fault_time(&verdict, "Cut").expect("the fault begins"), LASTS);
     assert!(waited > ms(1_000) && waited < ms(20_000), "{waited:?}");
 }

@@ -67,7 +67,7 @@ fn node_whose_join_times_out_does_not_bootstrap_another_cluster() {
         (ms(900), Fault::Cut { nodes: [0, 1], lasts: ms(5_000) }),
         (ms(10_000), Fault::Kill { node: 0, away: ms(5_000) }),
     ];
-    let verdict = run_checked(Plan { producers: 1, ..plan(89, ms(15_000), faults) });
+    let verdict = run_checked(crate::scenarios::without_relays(Plan { producers: 1, ..plan(89, ms(15_000), faults) }));
     let gap = longest_gap(&verdict, fault_time(&verdict, "Kill { node: 0").expect("n1 is killed"));
     assert!(gap < ms(3_000), "n2 and n3 are not a majority of one cluster: {gap:?}");
 }

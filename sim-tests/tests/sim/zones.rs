@@ -267,7 +267,8 @@ fn a_node_with_a_stale_registry_sends_clients_away_until_it_has_caught_up() {
     let mut faults: Vec<_> = (3..7).map(|node| (ms(0), Fault::Join { node })).collect();
     faults.extend((0..3).map(|voter| (ms(5_000), Fault::Cut { nodes: [voter, 6], lasts: ms(35_000) })));
     let settings = settings(&[("raft.registry_voters_max", "3")]);
-    run_scenario(Plan { nodes: 7, late: 4, shards: 1, settings, ..plan(7404, ms(60_000), faults) }, client);
+    let plan = crate::scenarios::without_relays(plan(7404, ms(60_000), faults));
+    run_scenario(Plan { nodes: 7, late: 4, shards: 1, settings, ..plan }, client);
 }
 
 /// Like the previous scenario. The last node never learns of the revocation.
@@ -300,7 +301,7 @@ fn a_node_with_a_stale_registry_rejects_a_revoked_token() {
     let mut faults: Vec<_> = (3..7).map(|node| (ms(0), Fault::Join { node })).collect();
     faults.extend((0..3).map(|voter| (ms(5_000), Fault::Cut { nodes: [voter, 6], lasts: ms(35_000) })));
     let settings = settings(&[("raft.registry_voters_max", "3")]);
-    let plan = Plan { enforces_access: true, ..plan(7409, ms(60_000), faults) };
+    let plan = crate::scenarios::without_relays(Plan { enforces_access: true, ..plan(7409, ms(60_000), faults) });
     run_scenario(Plan { nodes: 7, late: 4, shards: 1, settings, ..plan }, client);
 }
 

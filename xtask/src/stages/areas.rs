@@ -36,7 +36,7 @@ pub(super) const KUBERNETES: &str = "faults --only kubernetes-services";
 pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
     scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters deduplication drain edges event_batches \
-                failing_instances feeds filters host http instances isolation kafka key_expiry key_value loops observers old_disks outputs overload \
+                failing_instances feeds filters firewalls host http instances isolation kafka key_expiry key_value loops observers old_disks outputs overload \
                 owned_serial prefetch probing proposals quotas registry_leader repair requests restores retention schemas services shared_producers \
                 slot_watch slow sockets splits stale_reads survivors timers transfers transport truncation upgrades",
     seeds: true,
@@ -66,7 +66,7 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area {
         paths: &["node/link", "node/host"],
-        scenarios: "clocks edges host lagging scenarios slow transfers transport",
+        scenarios: "clocks edges firewalls host lagging scenarios slow transfers transport",
         seeds: true,
         checks: &[FAULTS, FLIGHTS],
         ..NONE

@@ -48,6 +48,8 @@ pub struct NodeSample {
     pub clock_jump_ms: i64,
     /// See `NodeHealth.log_time_lead_ms`.
     pub log_time_lead_ms: u64,
+    /// The peers that are linked only through a tunnel, which may depend on a third node.
+    pub tunnelled: BTreeSet<NodeId>,
 }
 
 /// The state of one running replica.
@@ -103,7 +105,7 @@ impl HealthReporter {
         if lagging.is_empty() {
             self.fetched_before = sample.fetched_bytes;
         }
-        let unreachable = view.cut_off.iter().filter(|node| !view.registry.is_outside_gossip(**node));
+        let unreachable = view.cut_off.union(&sample.tunnelled).filter(|node| !view.registry.is_outside_gossip(**node));
         let applied = view.registry.applied().map_or(0, |at| at.index);
         let is_registry_stale =
             sample.knows_cluster && self.staleness.observe(now, applied, sample.peers_registry_index);

@@ -91,7 +91,7 @@ fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
     let unreachable = report.unreachable.iter().copied().map(NodeId).filter(|other| view.usable(*other));
     let unreachable: Vec<String> = unreachable.take(NODES_LISTED_MAX).map(|other| view.name_of(other)).collect();
     if !unreachable.is_empty() {
-        problems.push(format!("{name} cannot reach {}", unreachable.join(", ")));
+        problems.push(format!("{name} cannot reach {} directly", unreachable.join(", ")));
     }
     problems
 }

@@ -134,7 +134,7 @@ fn only_replicas_that_could_join_a_quorum_count() {
         (|it| it.lag(1, 1, LagCause::NotRunning), [1, 0, 1], "1 replica waiting to be started or rebuilt"),
         (|it| it.report(1).is_disk_stalled = true, [0, 0, 2], "the disk of n1 is not completing writes"),
         (|it| it.member(3).disk_full = true, [1, 0, 2], "the disk of n3 is full"),
-        (|it| it.report(2).unreachable = vec![3], [0, 0, 2], "n2 cannot reach n3"),
+        (|it| it.report(2).unreachable = vec![3], [0, 0, 2], "n2 cannot reach n3 directly"),
         (|it| it.member(3).generation = Generation(2), [0, 0, 2], "n3 has not reported"),
         (|it| it.view.owners.clear(), [1, 0, 0], "2 of 2 shards have no owner"),
         (|it| it.view.registry_leader = None, [0, 1, 0], "the registry has no leader"),

@@ -46,7 +46,7 @@ impl KafkaClient {
         }
     }
 
-    pub(super) async fn end_offset(&mut self, partition: i32) -> i64 {
+    pub(crate) async fn end_offset(&mut self, partition: i32) -> i64 {
         let latest =
             ListOffsetsPartition { partition_index: partition, timestamp: LATEST_TIMESTAMP, ..Default::default() };
         let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions: vec![latest] }];
@@ -64,7 +64,7 @@ impl KafkaClient {
     }
 
     /// Returns the group's committed offset, or -1 if it has none.
-    pub(super) async fn committed_offset(&mut self, partition: i32) -> i64 {
+    pub(crate) async fn committed_offset(&mut self, partition: i32) -> i64 {
         let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![partition] }]);
         let request = OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() };
         loop {

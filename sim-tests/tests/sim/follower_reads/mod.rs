@@ -123,7 +123,7 @@ fn readers_leave_a_lagging_follower_and_return() {
 #[test]
 fn readers_leave_a_follower_that_is_cut_off_from_its_leader() {
     for seed in seeds([7920, 7921, 7922]) {
-        run(site_plan(seed), |site| {
+        run(crate::scenarios::without_relays(site_plan(seed)), |site| {
             outlast(site, |it| Fault::Cut { nodes: [it.follower, it.leader], lasts: ms(10_000) })
         });
     }
