@@ -9,8 +9,8 @@ use quinn::{ConnectionError, ConnectionStats, RecvStream, SendStream};
 use tokio::time::{Instant, sleep_until};
 use weft_cluster_membership::clock::ReadBacklog;
 use weft_cluster_membership::link::{CloseReason, Effect, Input, LinkEnd, LinkSample, Liveness};
-use weft_host::Stage;
 use weft_host::instants::{SHARED_EVERY, shared};
+use weft_host::{BoxFuture, Stage};
 
 use super::clock::CLOCK_SEND_INTERVAL;
 use super::frame::{FrameReader, FrameReceiver, FrameSender};
@@ -45,7 +45,13 @@ const METRICS_EVERY: Duration = Duration::from_secs(5);
 const USED_BYTES: u64 = 4 << 10;
 
 /// Runs a link to its end.
-pub(super) async fn run(inner: Arc<Inner>, slot: Arc<PeerSlot>, link: Arc<Link>) {
+///
+/// The future is boxed, because its type would contain itself: a link serves tunnels, in which further links begin.
+pub(super) fn run(inner: Arc<Inner>, slot: Arc<PeerSlot>, link: Arc<Link>) -> BoxFuture<'static, ()> {
+    Box::pin(run_to_end(inner, slot, link))
+}
+
+async fn run_to_end(inner: Arc<Inner>, slot: Arc<PeerSlot>, link: Arc<Link>) {
     let mut watch = LinkMonitor::new(&inner, &link);
     inner.metrics.open.inc();
     let ended = loop {

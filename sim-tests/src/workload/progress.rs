@@ -121,7 +121,7 @@ impl Probe {
     }
 
     async fn observe(&self) -> Result<()> {
-        let mut observer = self.client.subscriber(EVENTS).start(StartAt::Latest).observe().await?;
+        let mut observer = self.client.subscriber(EVENTS).start(StartAt::Now).observe().await?;
         let mut partitions = BTreeSet::new();
         while let Some(observed) = observer.next().await? {
             self.note_partition(&mut partitions, observed.partition);
