@@ -162,6 +162,8 @@ features! {
     ExpiringSwitches = 7,
     /// A topic's size limit applies to compressed Kafka batches.
     CompressedBatchLimits = 7,
+    /// A topic accepts no publishes while it is being restored.
+    ReadOnlyRestores = 7,
     /// The registry rejects public routes of two namespaces that overlap, and event IDs and producers belong to their publisher.
     TenantScopes = 7,
 }

@@ -108,6 +108,7 @@ impl State {
             has_misplaced_keys: false,
             has_key_lookups: false,
             grown_ms: 0,
+            is_restoring: false,
             earlier_partitions: command.earlier_partitions.clone(),
             event_bytes_peak: 0,
             kafka_settings: command.kafka_settings.clone(),
