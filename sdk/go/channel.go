@@ -139,7 +139,7 @@ func (c *connection) callError(ctx context.Context, err error, trailer metadata.
 	code := status.Code(err)
 	isLost := (code == codes.Unavailable || code == codes.Canceled) && ctx.Err() == nil && len(trailer) == 0
 	if err != nil && (firstValue(trailer, "weft-code") != "" || isLost && c.channel.GetState() != connectivity.Ready) {
-		return errorFromStatus(err, trailer)
+		return c.report(errorFromStatus(err, trailer))
 	}
 	return err
 }

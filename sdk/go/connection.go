@@ -37,6 +37,8 @@ type connection struct {
 	members grpc.ServerStreamingClient[weftv1.WatchMembersResponse]
 	// retired is closed when new calls must use another connection.
 	retired chan struct{}
+	// unready receives an error for which the client must leave the node.
+	unready chan *Error
 	// cancel ends the member stream.
 	cancel  context.CancelFunc
 	streams streamMonitor
@@ -67,7 +69,7 @@ func (m *connector) dial(dialer *hostDialer, timeout time.Duration) (*connection
 	}
 
 	ctx, cancel := context.WithCancel(m.ctx)
-	conn := &connection{address: address, channel: channel, retired: make(chan struct{}), cancel: cancel}
+	conn := &connection{address: address, channel: channel, retired: make(chan struct{}), unready: make(chan *Error, 1), cancel: cancel}
 	timer := time.AfterFunc(timeout, cancel)
 	// The previous connection may have ended because its token expired.
 	m.token.current(0)
@@ -166,12 +168,26 @@ func (c *connection) monitor(onMembers func([]*weftv1.Member), shouldLeave func(
 		select {
 		case reason := <-ended:
 			return reason
+		case reason := <-c.unready:
+			c.cancel()
+			return reason
 		case <-ticker.C:
 			if silentTicks.Add(1) > silentTicksMax {
 				return errSilentNode
 			}
 		}
 	}
+}
+
+// report has the connection replaced if its node has rejected a request with NOT_READY. It returns failure.
+func (c *connection) report(failure *Error) *Error {
+	if failure.Code == ErrNotReady {
+		select {
+		case c.unready <- failure:
+		default:
+		}
+	}
+	return failure
 }
 
 // checkRejection has the connection replaced if a proxy rejects it. nginx completes the handshake with an expired

@@ -21,12 +21,13 @@ import (
 	"weft.local/weft/weftv1"
 )
 
-// fakeNode serves only the member stream and its version, in memory, so that tests run on the fake clock of synctest.
+// fakeNode serves the member stream, its version and unreadyEvents, in memory, so that tests run on the fake clock of synctest.
 type fakeNode struct {
 	weftv1.UnimplementedClusterServer
 	// version defaults to that of a finalized 0.6.0.
 	version       *weftv1.Version
 	rejectsTokens atomic.Bool
+	wasWatched    atomic.Bool
 	members       []*weftv1.Member
 	// events takes nil to go silent, or the error that ends the stream.
 	events   chan error
@@ -38,6 +39,7 @@ func (n *fakeNode) WatchMembers(request *weftv1.WatchMembersRequest, stream grpc
 	if n.rejectsTokens.Load() {
 		return status.Error(codes.Unauthenticated, "the token is revoked")
 	}
+	n.wasWatched.Store(true)
 	response := &weftv1.WatchMembersResponse{Members: n.members, HeartbeatMs: request.HeartbeatMs}
 	for stream.Send(response) == nil {
 		response = &weftv1.WatchMembersResponse{Heartbeat: true}
@@ -59,11 +61,50 @@ func (n *fakeNode) GetVersion(context.Context, *weftv1.GetVersionRequest) (*weft
 	return cmp.Or(n.version, &weftv1.Version{Version: "0.6.0", FeatureLevel: 6}), nil
 }
 
+// unreadyEvents rejects every batch, subscription and lookup with NOT_READY.
+type unreadyEvents struct {
+	weftv1.UnimplementedEventsServer
+}
+
+func rejectAsUnready(ctx context.Context) error {
+	_ = grpc.SetTrailer(ctx, metadata.Pairs("weft-code", "NOT_READY", "weft-retry", "SAME"))
+	return status.Error(codes.Unavailable, "cut off")
+}
+
+func (unreadyEvents) OpenProducer(context.Context, *weftv1.OpenProducerRequest) (*weftv1.OpenProducerResponse, error) {
+	return &weftv1.OpenProducerResponse{ProducerId: 1}, nil
+}
+
+func (unreadyEvents) PublishStream(stream weftv1.Events_PublishStreamServer) error {
+	response := &weftv1.PublishStreamResponse{Opened: &weftv1.PublishOpened{Topic: &weftv1.Topic{Id: 1, Partitions: 1, EventBytesMax: 1000}}}
+	rejection := &weftv1.PublishAnswer_Error{Error: &weftv1.Error{Code: weftv1.ErrorCode_ERROR_CODE_NOT_READY, Retry: weftv1.Retry_RETRY_SAME}}
+	for stream.Send(response) == nil {
+		request, err := stream.Recv()
+		if err != nil {
+			break
+		}
+		response = &weftv1.PublishStreamResponse{}
+		for _, batch := range request.GetBatches().GetBatches() {
+			response.Answers = append(response.Answers, &weftv1.PublishAnswer{RequestId: batch.RequestId, Result: rejection})
+		}
+	}
+	return nil
+}
+
+func (unreadyEvents) Subscribe(stream weftv1.Events_SubscribeServer) error {
+	return rejectAsUnready(stream.Context())
+}
+
+func (unreadyEvents) GetKey(ctx context.Context, _ *weftv1.GetKeyRequest) (*weftv1.GetKeyResponse, error) {
+	return nil, rejectAsUnready(ctx)
+}
+
 func (n *fakeNode) start(t *testing.T) {
 	n.events = make(chan error)
 	n.listener = bufconn.Listen(1 << 16)
 	n.server = grpc.NewServer(grpc.WaitForHandlers(true))
 	weftv1.RegisterClusterServer(n.server, n)
+	weftv1.RegisterEventsServer(n.server, unreadyEvents{})
 	go n.server.Serve(n.listener)
 	t.Cleanup(n.server.Stop)
 }
@@ -113,6 +154,26 @@ func TestLeavesADrainingNodeWithoutCuttingItsCalls(t *testing.T) {
 			t.Fatalf("the old channel is %s", state)
 		}
 	})
+}
+
+func TestLeavesANodeThatIsNotReady(t *testing.T) {
+	for name, operation := range map[string]func(context.Context, *Client){
+		"publish": func(ctx context.Context, c *Client) { _, _ = c.Publish(ctx, "orders", Event{}) },
+		"consume": func(ctx context.Context, c *Client) { _, _ = c.NewConsumer(ctx, "orders", "billing") },
+		"lookup":  func(ctx context.Context, c *Client) { _, _ = c.KeyValue("orders").Get(ctx, "key") },
+		"stub":    func(ctx context.Context, c *Client) { _, _ = weftv1.NewEventsClient(c.Conn()).GetKey(ctx, nil) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			first := &fakeNode{members: []*weftv1.Member{{ClientAddress: "b:1", State: weftv1.MemberState_MEMBER_STATE_ALIVE}}}
+			second := &fakeNode{}
+			client, _ := connectToFakes(t, map[string]*fakeNode{"a:1": first, "b:1": second}, WithServers("a:1"))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if operation(ctx, client); !second.wasWatched.Load() {
+				t.Errorf("%s: the client has stayed at its node", name)
+			}
+		})
+	}
 }
 
 func TestRejectsAClusterBelowLevel6(t *testing.T) {

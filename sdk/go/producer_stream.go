@@ -232,7 +232,7 @@ func (s *eventSender) exchange(stream *publishStream) *Error {
 				return pipes.failure
 			}
 			if failure := s.handleResponse(response); failure != nil {
-				return s.awaitFinalAnswers(pipes, failure)
+				return s.awaitFinalAnswers(pipes, stream.conn.report(failure))
 			}
 		case now := <-stallCheck.C:
 			if deadline := s.stallDeadline(); deadline.IsZero() && now.Sub(activeAt) > producerIdleTimeout {

@@ -60,7 +60,7 @@ func (c *connection) invoke(ctx context.Context, method string, request, respons
 	if failure.Code == ErrUnreachable && node.Addr == nil {
 		failure.Retry = RetrySame
 	}
-	return failure
+	return c.report(failure)
 }
 
 // nodeStream is a stream whose first response has arrived. Its owner must call cancel.
@@ -153,5 +153,5 @@ func (s *nodeStream[Response]) receive() (*Response, *Error) {
 		return nil, newError(ErrUnreachable, RetryIfIdempotent, "the node has stopped responding")
 	}
 	s.conn.checkRejection(err)
-	return nil, s.token.classify(errorFromStatus(err, s.stream.Trailer()))
+	return nil, s.conn.report(s.token.classify(errorFromStatus(err, s.stream.Trailer())))
 }

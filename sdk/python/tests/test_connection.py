@@ -2,14 +2,17 @@
 
 import asyncio
 import socket
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Any
 
 import grpc
 import pytest
 
 import weft
+import weft.blocking
 from weft import _connection
-from weft.v1 import cluster_pb2, cluster_pb2_grpc
+from weft.v1 import cluster_pb2, cluster_pb2_grpc, errors_pb2, events_pb2, events_pb2_grpc
 
 
 class ScriptedNode(cluster_pb2_grpc.ClusterServicer):
@@ -46,11 +49,32 @@ class ScriptedNode(cluster_pb2_grpc.ClusterServicer):
         await asyncio.Future()
 
 
+class UnreadyEvents(events_pb2_grpc.EventsServicer):
+    """Rejects every batch, subscription and lookup with NOT_READY."""
+
+    async def OpenProducer(self, request: object, context: object) -> events_pb2.OpenProducerResponse:
+        return events_pb2.OpenProducerResponse(producer_id=1)
+
+    async def PublishStream(self, requests: Any, context: Any) -> None:
+        topic = events_pb2.Topic(id=1, partitions=1, event_bytes_max=1000)
+        await context.write(events_pb2.PublishStreamResponse(opened={"topic": topic}))
+        error = errors_pb2.Error(code=errors_pb2.ERROR_CODE_NOT_READY, retry=errors_pb2.RETRY_SAME)
+        async for request in requests:
+            answers = [{"request_id": batch.request_id, "error": error} for batch in request.batches.batches]
+            await context.write(events_pb2.PublishStreamResponse(answers=answers))
+
+    async def Subscribe(self, request: object, context: Any) -> None:
+        await context.abort(grpc.StatusCode.UNAVAILABLE, "", (("weft-code", "NOT_READY"), ("weft-retry", "SAME")))
+
+    GetKey = Subscribe
+
+
 @asynccontextmanager
 async def scripted_node(feature_level=6):
     node = ScriptedNode(feature_level)
     node.server = grpc.aio.server()
     cluster_pb2_grpc.add_ClusterServicer_to_server(node, node.server)
+    events_pb2_grpc.add_EventsServicer_to_server(UnreadyEvents(), node.server)
     node.address = f"127.0.0.1:{node.server.add_insecure_port('127.0.0.1:0')}"
     await node.server.start()
     try:
@@ -71,6 +95,40 @@ async def test_leaves_a_silent_node_for_a_learned_member(monkeypatch):
                 await call
             assert raised.value.code() == await call.code() == grpc.StatusCode.UNAVAILABLE
             await second.watched.wait()
+
+
+def call_stub(client: weft.Client | weft.blocking.Client) -> Any:
+    return events_pb2_grpc.EventsStub(client.channel()).GetKey(events_pb2.GetKeyRequest())
+
+
+REJECTED_OPERATIONS = {
+    "publish": lambda client: client.publish("orders", b""),
+    "consume": lambda client: client.consume("orders", "billing").receive(),
+    "lookup": lambda client: client.key_value("orders").get("key"),
+    "stub": call_stub,
+}
+
+
+@pytest.mark.parametrize("operation", REJECTED_OPERATIONS.values(), ids=REJECTED_OPERATIONS)
+async def test_leaves_a_node_that_is_not_ready(operation: Callable[[weft.Client], Awaitable[object]]) -> None:
+    async with scripted_node() as first, scripted_node() as second:
+        first.members = [second.address]
+        client = await weft.connect(first.address, timeout=60)
+        running = asyncio.ensure_future(operation(client))
+        await asyncio.wait_for(second.watched.wait(), 30)
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+        with suppress(weft.WeftError):
+            await client.close(0)
+
+
+async def test_blocking_stub_leaves_a_node_that_is_not_ready() -> None:
+    async with scripted_node() as first, scripted_node() as second:
+        first.members = [second.address]
+        with await asyncio.to_thread(weft.blocking.connect, first.address, timeout=60) as client:
+            with pytest.raises(grpc.RpcError):
+                await asyncio.to_thread(call_stub, client)
+            await asyncio.wait_for(second.watched.wait(), 30)
 
 
 async def test_rejects_a_cluster_below_level_6():

@@ -8,10 +8,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 import * as grpc from "@grpc/grpc-js";
-import { EpochFence, type SlotEpoch } from "weft-mesh-sdk";
+import { type Client, EpochFence, type SlotEpoch } from "weft-mesh-sdk";
 import * as pb from "weft-mesh-sdk/proto";
 
-import { Deferred } from "#internal/async";
+import { Deferred, ignore } from "#internal/async";
 
 import { FakeNode } from "./fake-node.js";
 
@@ -142,6 +142,47 @@ test("a draining node finishes a stub's call, and the next call goes to another 
     call.respond({});
     assert.equal(await later, null);
 });
+
+const rejectedOperations: Record<string, (client: Client, node: FakeNode) => Promise<void>> = {
+    async publish(client, node) {
+        client.publish("orders", "").catch(ignore);
+        const call = await node.accept(pb.Events.method.publishStream);
+        call.write({ opened: { topic: { id: 7, partitions: 1, eventBytesMax: 1000 } } });
+        const error = { code: pb.ErrorCode.NOT_READY, retry: pb.Retry.SAME };
+        for (let rejections = 0; rejections < 3;) {
+            const { frame } = await call.read();
+            for (const { requestId } of frame.case === "batches" ? frame.value.batches : []) {
+                call.write({ answers: [{ requestId, result: { case: "error", value: error } }] });
+                rejections++;
+            }
+        }
+    },
+    async consume(client, node) {
+        client.consume("orders", { group: "billing" });
+        (await node.accept(pb.Events.method.subscribe)).fail("NOT_READY", "SAME");
+    },
+    async request(client, node) {
+        client.topics.describe("orders").catch(ignore);
+        (await node.accept(pb.Topics.method.describeTopic)).fail("NOT_READY", "SAME");
+    },
+    async stub(client, node) {
+        const stub = new grpc.Client("weft", grpc.credentials.createInsecure(), { channelOverride: client.channel() });
+        const identity = (bytes: Buffer) => bytes;
+        stub.makeUnaryRequest("/weft.v1.Topics/CreateTopic", identity, identity, Buffer.of(), ignore);
+        (await node.accept(pb.Topics.method.createTopic)).fail("NOT_READY", "SAME");
+    },
+};
+
+for (const [name, reject] of Object.entries(rejectedOperations)) {
+    test(`the client leaves a node that is not ready for: ${name}`, async (context) => {
+        const first = await FakeNode.start(context);
+        const second = await FakeNode.start(context);
+        first.memberAddresses = [second.address];
+        const client = await first.connect(context);
+        await reject(client, first);
+        while (client.channel().getTarget() !== second.address) await sleep(5, undefined, { signal: context.signal });
+    });
+}
 
 test("an expired instance registers again, and its slots are compared after a reconnect", async (context) => {
     const node = await FakeNode.start(context);

@@ -152,7 +152,8 @@ class _Call:
         self._deadline = None if timeout is None else time.monotonic() + timeout
         self._call: Any = None
         self._is_cancelled = False
-        config = channel._connection.config
+        self._connection = channel._connection
+        config = self._connection.config
         pairs = call_metadata(config, metadata)
 
         async def start() -> _NodeChannel:
@@ -172,6 +173,9 @@ class _Call:
             if self._is_cancelled:
                 raise asyncio.CancelledError from None
             raise to_rpc_error(error) from None
+        except grpc.aio.AioRpcError as error:
+            self._connection.report(self._starting.result().node, WeftError.from_rpc_error(error))
+            raise
         except asyncio.CancelledError:
             self.cancel()
             raise

@@ -140,7 +140,7 @@ class Connection:
                 log.warning("%s", warning)
 
     def report(self, node: Node, error: WeftError) -> None:
-        """Leaves a node that has rejected a call because it is shutting down, or a connection that a proxy rejects."""
+        """Leaves a node that has rejected a call with NOT_READY, or a connection that a proxy rejects."""
         is_rejected = isinstance(error, ProxyRejectionError)
         if (error.code is ErrorCode.NOT_READY or is_rejected) and node is self.node and self._member_stream:
             self.node = None

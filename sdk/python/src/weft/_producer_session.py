@@ -205,8 +205,9 @@ class ProducerSession:
                 self._is_streaming = not state.failure
                 self._sendable.notify()
                 self.progress.notify()
-                if not state.failure and any(error.code is ErrorCode.NOT_READY for error in errors):
-                    raise WeftError(ErrorCode.UNREACHABLE, "the node is not ready", Retry.SAME)
+                for error in errors:
+                    if error.code is ErrorCode.NOT_READY and not state.failure:
+                        raise error
             raise state.failure
         except WeftError as error:
             # A node answers every batch that it has accepted before it ends the stream with an access error.

@@ -91,7 +91,7 @@ export class Connection {
         }
     }
 
-    /** Reconnects if `error` shows that `node` is starting or shutting down, or that a proxy rejects the connection. */
+    /** Reconnects if `error` shows that `node` is not ready, or that a proxy rejects the connection. */
     report(node: NodeChannel, error: WeftError): void {
         if ((error.code === "NOT_READY" || isProxyRejection(error)) && node === this.current) {
             this.disconnect(error);

@@ -1,6 +1,6 @@
 import { type ChannelInterface, connectivityState, Metadata, status as GrpcStatus } from "@grpc/grpc-js";
 
-import { type Connection, isProxyRejection } from "../connection/connection.js";
+import type { Connection } from "../connection/connection.js";
 import type { NodeChannel } from "../connection/node.js";
 import { fromStatus, toWeftError, type WeftError } from "../errors.js";
 import { activeTraceHeaders } from "../tracing.js";
@@ -139,8 +139,7 @@ class ForwardedCall implements GrpcCall {
             onReceiveMessage: (message) => listener.onReceiveMessage(message),
             onReceiveStatus: (status) => {
                 node.calls.delete(tracked);
-                const error = status.code === GrpcStatus.INTERNAL && fromStatus(status);
-                if (error && isProxyRejection(error)) this.connection.report(node, error);
+                if (status.code !== GrpcStatus.OK) this.connection.report(node, fromStatus(status));
                 listener.onReceiveStatus(status);
             },
         });

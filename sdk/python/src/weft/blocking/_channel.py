@@ -5,6 +5,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Self
 
 import grpc
@@ -12,6 +13,7 @@ import grpc
 from .._channel import ChannelKey, call_metadata, to_rpc_error
 from .._connection import Connection
 from .._errors import WeftError
+from .._node import Node
 from .._tasks import run_in_thread, spawn
 from ._loop_thread import LoopThread
 
@@ -60,15 +62,19 @@ class NodeChannels:
         self._connection = connection
         self._channels: dict[ChannelKey, grpc.Channel] = {}
 
-    def current(self, timeout: float) -> grpc.Channel:
+    def current(self, timeout: float) -> tuple[Node, grpc.Channel]:
         node = self._connection.node
-        channel = self._channels.get((node, node.credentials())) if node else None
+        if node and (channel := self._channels.get((node, node.credentials()))):
+            return node, channel
         try:
-            return channel or self._thread.run(lambda: self._open(timeout))
+            return self._thread.run(lambda: self._open(timeout))
         except WeftError as error:
             raise to_rpc_error(error) from None
 
-    async def _open(self, timeout: float) -> grpc.Channel:
+    def report(self, node: Node, error: grpc.RpcError) -> None:
+        self._thread.post(partial(self._connection.report, node, WeftError.from_rpc_error(error)))
+
+    async def _open(self, timeout: float) -> tuple[Node, grpc.Channel]:
         node = await self._connection.acquire(timeout)
         key = (node, node.credentials())
         if key not in self._channels:
@@ -76,7 +82,7 @@ class NodeChannels:
             self._channels[key] = node.open_grpc_channel(grpc, key[1])
             # Closing waits for the channel's calls to end, which must not block the event loop.
             node.on_close.append(lambda: spawn(run_in_thread(self._channels.pop(key).close)))
-        return self._channels[key]
+        return node, self._channels[key]
 
 
 def _adapt_grpc_to_gevent() -> None:
@@ -106,7 +112,12 @@ class _MultiCallable:
         channels = self._channel.node_channels()
         config = channels.config
         started_at = time.monotonic()
-        method = self._select_method(channels.current(config.timeout if timeout is None else timeout))
+        node, channel = channels.current(config.timeout if timeout is None else timeout)
+        method = getattr(self._select_method(channel), style)
         if timeout is not None:
             timeout -= time.monotonic() - started_at
-        return getattr(method, style)(request, timeout=timeout, metadata=call_metadata(config, metadata), **options)
+        try:
+            return method(request, timeout=timeout, metadata=call_metadata(config, metadata), **options)
+        except grpc.RpcError as error:
+            channels.report(node, error)
+            raise

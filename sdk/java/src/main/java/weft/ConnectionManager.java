@@ -134,7 +134,7 @@ final class ConnectionManager {
   }
 
   /** nginx completes the handshake with an expired certificate, and then responds with 400. */
-  static boolean isProxyRejection(String description) {
+  private static boolean isProxyRejection(String description) {
     return description != null && description.startsWith("HTTP status code 400");
   }
 

@@ -46,13 +46,13 @@ final class FailoverChannel extends Channel {
     return status.withDescription(error.getMessage()).withCause(error);
   }
 
-  /** Returns a listener that also has the connection replaced if a proxy rejects it. */
+  /** Returns a listener that also has the connection replaced if an error calls for that. */
   private <R> ClientCall.Listener<R> reporting(
       NodeConnection connection, ClientCall.Listener<R> listener) {
     return new SimpleForwardingClientCallListener<>(listener) {
       @Override
       public void onClose(Status status, Metadata trailers) {
-        if (ConnectionManager.isProxyRejection(status.getDescription())) {
+        if (!status.isOk()) {
           WeftException error = Errors.fromStatus(status, trailers);
           connections.loop.execute(() -> connections.report(connection, error));
         }

@@ -152,6 +152,9 @@ abstract class ReconnectingStream<Q, R> {
 
   /** Abandons the current stream as if it had ended with this error. */
   final void restart(WeftException error) {
+    if (call != null) {
+      connections.report(callConnection, error);
+    }
     cancelCall();
     lastError = error;
     if (!onLost(error)) {
@@ -211,9 +214,7 @@ abstract class ReconnectingStream<Q, R> {
             if (call != opened) {
               return;
             }
-            WeftException error = opened.errorOf(status, trailers);
-            connections.report(connection, error);
-            restart(error);
+            restart(opened.errorOf(status, trailers));
           }
         },
         new Metadata());

@@ -3,6 +3,7 @@ package weft;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertNotSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static weft.ScriptedNode.failure;
@@ -88,6 +89,18 @@ public class ProducerTest {
     accept(node);
     answer(nextBatch(), receipt(40));
     assertEquals(41, nested.join().longValue());
+  }
+
+  @Test
+  public void leavesANodeThatIsNotReady() {
+    NodeConnection first = client.connections.current();
+    CompletableFuture<PublishReceipt> published = client.publish("orders", EVENT);
+    accept(node);
+    answer(nextBatch(), error(ErrorCode.ERROR_CODE_NOT_READY).mergeError(RETRY_SAME));
+    accept(node);
+    answer(nextBatch(), receipt(0));
+    published.join();
+    assertNotSame(first, client.connections.current());
   }
 
   @Test

@@ -24,16 +24,20 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import weft.WeftException.Code;
+import weft.v1.EventsGrpc;
+import weft.v1.GetKeyRequest;
 import weft.v1.SubscribeResponse;
 
 public class RecoveryTest {
@@ -73,6 +77,24 @@ public class RecoveryTest {
         assertEquals(healthyIp, client.connections.current().endpoint().ip());
         assertEquals("weft.test:" + port, client.connections.current().channel().authority());
       }
+    }
+  }
+
+  @Test
+  public void leavesANodeThatRejectsALookupOrACallAsNotReady() {
+    assertReconnects(client -> client.keyValue("orders").get("key"));
+    assertReconnects(
+        client ->
+            EventsGrpc.newFutureStub(client.channel()).getKey(GetKeyRequest.getDefaultInstance()));
+  }
+
+  private void assertReconnects(Consumer<WeftClient> operation) {
+    BlockingQueue<WeftException> reasons = new LinkedBlockingQueue<>();
+    ClientBuilder builder =
+        node.client().onStateChange((_, error) -> Optional.ofNullable(error).map(reasons::add));
+    try (WeftClient client = builder.connect()) {
+      operation.accept(client);
+      assertEquals(Code.NOT_READY, take(reasons).code());
     }
   }
 

@@ -27,6 +27,8 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 import weft.v1.ClusterGrpc;
 import weft.v1.EventsGrpc;
+import weft.v1.GetKeyRequest;
+import weft.v1.GetKeyResponse;
 import weft.v1.GetVersionRequest;
 import weft.v1.OpenProducerRequest;
 import weft.v1.OpenProducerResponse;
@@ -210,6 +212,11 @@ final class ScriptedNode implements AutoCloseable {
       out.onNext(
           OpenProducerResponse.newBuilder().setProducerId(producerIds.incrementAndGet()).build());
       out.onCompleted();
+    }
+
+    @Override
+    public void getKey(GetKeyRequest request, StreamObserver<GetKeyResponse> out) {
+      out.onError(status("NOT_READY", "SAME"));
     }
 
     @Override
