@@ -406,6 +406,11 @@ impl Cluster {
         self.nodes.iter().map(|node| node.kafka.clone()).collect()
     }
 
+    /// Returns the addresses at which the nodes reach each other.
+    pub fn peer_addresses(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.peer.clone()).collect()
+    }
+
     /// Returns the nodes' client addresses, in order.
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.listen.clone()).collect()

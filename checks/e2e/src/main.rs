@@ -101,6 +101,8 @@ enum Check {
     DurableCalls(durable_calls::Args),
     /// The SDKs of all languages through the same faults, rejected events and slow handlers.
     Sdk(sdk::Args),
+    /// Clients of all SDKs and of Kafka keep exact totals on two nodes whose link stays broken. Needs root.
+    BrokenLink,
     /// The Rust SDK's driver, which `sdk` starts.
     #[command(hide = true)]
     SdkDriver,
@@ -172,6 +174,7 @@ async fn main() -> ExitCode {
         Check::Deployment(args) => deployment::run(&args).print(),
         Check::DurableCalls(args) => durable_calls::run(args).await.print(),
         Check::Sdk(args) => sdk::run(args).await.print(),
+        Check::BrokenLink => sdk::broken_link::run().await.print(),
         Check::SdkDriver => match sdk_driver::run().await {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {

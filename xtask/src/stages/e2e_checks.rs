@@ -144,8 +144,9 @@ pub(super) const CHECKS: [Check; 29] = [
     Check::new("faults --group exclusive", Exclusive, &[]).in_module("faults"),
 ];
 
-/// The checks that need third-party suites, the container image or released binaries.
-pub(super) const LONG_CHECKS: [Check; 5] = [
+/// The checks that take minutes, or need third-party suites, the container image or released binaries.
+pub(super) const LONG_CHECKS: [Check; 6] = [
+    Check::new("broken-link", Exclusive, &[]).in_module("sdk"),
     Check::new(
         "deployment",
         Exclusive,

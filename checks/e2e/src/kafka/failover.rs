@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use weft_e2e::cluster::Cluster;
 use weft_kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 
@@ -11,7 +12,7 @@ use super::Break;
 use super::batch::WireBatch;
 use super::connection::{KafkaConnection, KafkaError};
 use super::endpoint::{Endpoint, KafkaClient, Position};
-use super::jobs::{Job, TIMEOUT, eventually};
+use super::jobs::{GroupProtocol, Job, JobRunner, TIMEOUT, eventually};
 use super::node_kill::find_coordinator;
 use crate::rolling_restart;
 
@@ -51,6 +52,26 @@ pub(super) async fn check(kafka: &Endpoint<'_>, cluster: &mut Cluster, fault: Op
     ensure!(now == rebalances, "the group rebalanced: its members reported {rebalances:?}, and then {now:?}");
     load.check_verifiable(kafka, fault).await?;
     load.check_idempotent(kafka).await
+}
+
+/// Runs the load through one address while `inject` causes a lasting fault, and afterwards checks every record.
+pub(crate) async fn check_through(address: &str, inject: impl Future<Output = Result<()>>) -> Result<()> {
+    let mut directory = TempDir::with_prefix("weft-e2e-kafka-")?;
+    // The errors name the jobs' files, so only a success removes them.
+    directory.disable_cleanup(true);
+    let jobs = JobRunner::new(directory.path(), GroupProtocol::Classic)?;
+    let kafka = Endpoint::new(&jobs, &[address.to_owned()]);
+    for topic in [VERIFIABLE_TOPIC, IDEMPOTENT_TOPIC] {
+        kafka.create_topic(topic, PARTITIONS, &[]).await?;
+    }
+    let load = Load::start(&kafka).await?;
+
+    inject.await?;
+    load.wait_for_progress().await.context("Kafka's clients")?;
+    load.check_verifiable(&kafka, None).await?;
+    load.check_idempotent(&kafka).await?;
+    directory.disable_cleanup(false);
+    Ok(())
 }
 
 fn start_consumer(kafka: &Endpoint<'_>) -> Result<Job> {

@@ -12,7 +12,7 @@ mod consumer_protocol;
 mod crossing;
 mod differential;
 mod endpoint;
-mod failover;
+pub(crate) mod failover;
 mod franz_go;
 mod jobs;
 mod mirror;
@@ -177,8 +177,13 @@ pub(crate) async fn run(args: Args) -> Report {
     report
 }
 
+/// Installs the Kafka clients, unless they are current.
+pub(crate) fn prepare() -> Result<()> {
+    machine::run(&mut script("prepare"))
+}
+
 async fn check(args: &Args, report: &mut Report) -> Result<()> {
-    if let Err(error) = machine::run(&mut script("prepare")) {
+    if let Err(error) = prepare() {
         report.skip(&format!("cannot install the Kafka clients; see checks/e2e/kafka/README.md: {error:#}"));
         return Ok(());
     }

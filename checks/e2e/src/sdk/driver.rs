@@ -34,7 +34,7 @@ impl Language {
         [Language::Rust, Language::Python, Language::Typescript, Language::Go, Language::Java];
 
     /// Builds the driver if necessary, and returns the command that starts it.
-    async fn driver_command(self) -> Result<Command> {
+    pub(super) async fn driver_command(self) -> Result<Command> {
         if self == Language::Rust {
             let mut command = Command::new(std::env::current_exe()?);
             command.arg("sdk-driver");

@@ -1,6 +1,7 @@
 //! The SDK conformance suite. One driver program per language runs the same scenarios, all at once, on three nodes.
 
 mod access;
+pub(crate) mod broken_link;
 mod consumers;
 mod dead_letters;
 mod driver;
