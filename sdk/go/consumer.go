@@ -15,7 +15,8 @@ import (
 //
 // Read it with [Consumer.Handle], [Consumer.Deliveries] or [Consumer.Next]. It reconnects by itself, and waits for a
 // rejected certificate or token file to be corrected. It ends only with an error such as [ErrUnknownTopic],
-// [ErrUnknownGroup] or [ErrPermissionDenied], or with [ErrUnauthenticated] if its token is a fixed string.
+// [ErrUnknownGroup] or [ErrPermissionDenied], with [ErrUnauthenticated] if its token is a fixed string, or with
+// [ErrDeadline] if too many handlers hang.
 type Consumer struct {
 	client        *Client
 	group         string
@@ -37,8 +38,9 @@ type Consumer struct {
 	prefetch prefetch
 	// batchSize is the most deliveries in one call of the handler, or 0 if the application reads in a loop.
 	batchSize int
-	// calls counts the running calls of the handler.
-	calls int
+	// calls counts the running calls of the handler, except the hungCalls.
+	calls     int
+	hungCalls int
 	// askers counts the callers that wait for a delivery. isStarved is set if the last one got none.
 	askers    int
 	isStarved bool
@@ -46,17 +48,24 @@ type Consumer struct {
 	loopTookAt time.Time
 	// stopReason is set before stopped is closed.
 	stopReason *Error
-	// handlers counts the deliveries whose handler is running.
-	handlers int
-	// handlersIdle receives a signal when handlers drops to 0 after a stop.
+	// handlersIdle receives a signal when calls drops to 0 after a stop.
 	handlersIdle chan struct{}
-	// staleKeys counts the cancelled handlers that are still running, by key.
-	staleKeys map[topicKey]int
+	// cancelled has the stale deliveries whose handlers are still running.
+	cancelled map[orderingKey][]*Delivery
 }
 
-type topicKey struct {
+// orderingKey is what must not be handled twice at once: an event's key or, without one, its position.
+type orderingKey struct {
 	subscription *subscription
 	key          string
+	position     position
+}
+
+func (d *Delivery) orderingKey() orderingKey {
+	if d.key == "" {
+		return orderingKey{subscription: d.subscription, position: d.position}
+	}
+	return orderingKey{subscription: d.subscription, key: d.key}
 }
 
 // NewConsumer joins a consumer group, which is created if it does not exist. ctx bounds only this call.
@@ -73,6 +82,7 @@ func (c *Client) NewConsumer(ctx context.Context, topic, group string, options .
 	for _, subscription := range consumer.subscriptions {
 		consumer.streams.Go(func() { subscription.run(consumer.ctx) })
 	}
+	go consumer.enforceTimeout()
 	if !c.track(closeFirst, consumer) {
 		consumer.stop(closedError("client"))
 	}
@@ -127,7 +137,7 @@ func newConsumer(client *Client, group string, config *consumerConfig) *Consumer
 		available:    make(chan struct{}, 1),
 		stopped:      make(chan struct{}),
 		handlersIdle: make(chan struct{}, 1),
-		staleKeys:    map[topicKey]int{},
+		cancelled:    map[orderingKey][]*Delivery{},
 	}
 	if config.prioritizes {
 		c.prefetch.priorities = config.topics
@@ -208,9 +218,7 @@ func (c *Consumer) handOut(delivery *Delivery, parent context.Context, forHandle
 	delivery.subscription.taken++
 	c.prefetch.started(delivery.subscription.topic)
 	c.demandChanged()
-	if delivery.inHandler = forHandler; forHandler {
-		c.handlers++
-	}
+	delivery.inHandler = forHandler
 }
 
 // present completes handOut without c.mu, because propagators and meters are application code.
@@ -221,7 +229,7 @@ func (c *Consumer) present(delivery *Delivery) {
 
 // mayStart requires c.mu. A key is blocked while its cancelled handler is still running.
 func (c *Consumer) mayStart(delivery *Delivery) bool {
-	return !c.paused && (len(c.staleKeys) == 0 || c.staleKeys[topicKey{delivery.subscription, delivery.key}] == 0)
+	return !c.paused && (len(c.cancelled) == 0 || c.cancelled[delivery.orderingKey()] == nil)
 }
 
 // takeWaiting requires c.mu.
@@ -328,7 +336,7 @@ func (c *Consumer) shutDown(ctx context.Context) error {
 func (c *Consumer) awaitHandlers(ctx context.Context) int {
 	for {
 		c.mu.Lock()
-		running := c.handlers
+		running := c.calls
 		c.mu.Unlock()
 		if running == 0 {
 			// Another caller may be waiting too.

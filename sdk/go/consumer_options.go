@@ -13,12 +13,12 @@ const prefetchMax = 10_000
 type ConsumerOption func(*consumerConfig)
 
 type consumerConfig struct {
-	topics       []string
-	prioritizes  bool
-	concurrency  int
-	prefetch     int
-	extensionMax time.Duration
-	start        weftv1.StartAt
+	topics         []string
+	prioritizes    bool
+	concurrency    int
+	prefetch       int
+	handlerTimeout time.Duration
+	start          weftv1.StartAt
 	// groupSettings are applied to the group before the consumer joins it.
 	groupSettings []GroupOption
 	// batch is nil without WithBatch.
@@ -44,11 +44,15 @@ func WithConcurrency(handlers int) ConsumerOption {
 // Defaults to 256. Within this limit, the consumer fetches only about 100 ms of work ahead.
 func WithPrefetch(events int) ConsumerOption { return func(c *consumerConfig) { c.prefetch = events } }
 
-// WithMaxExtension sets how long the application may hold a delivery before it becomes stale. Time in the prefetch
-// queue does not count. Defaults to 1 hour.
-func WithMaxExtension(limit time.Duration) ConsumerOption {
-	return func(c *consumerConfig) { c.extensionMax = limit }
+// WithHandlerTimeout sets how long the application may hold a delivery. It is then nacked, and its context is
+// cancelled. A handler that does not return is replaced, and the consumer fails with [ErrDeadline] if too many
+// accumulate. Time in the prefetch queue does not count. Defaults to 1 hour.
+func WithHandlerTimeout(limit time.Duration) ConsumerOption {
+	return func(c *consumerConfig) { c.handlerTimeout = limit }
 }
+
+// WithMaxExtension is another name for [WithHandlerTimeout].
+func WithMaxExtension(limit time.Duration) ConsumerOption { return WithHandlerTimeout(limit) }
 
 // WithNewEventsOnly starts the group at the end of the topic instead of its beginning, if the consumer creates it. For
 // other settings of the group, use [WithGroupUpdate].
@@ -64,7 +68,7 @@ func WithGroupUpdate(settings ...GroupOption) ConsumerOption {
 }
 
 func newConsumerConfig(topic, group string, options []ConsumerOption) (*consumerConfig, *Error) {
-	config := &consumerConfig{topics: []string{topic}, concurrency: 1, prefetch: 256, extensionMax: time.Hour}
+	config := &consumerConfig{topics: []string{topic}, concurrency: 1, prefetch: 256, handlerTimeout: time.Hour}
 	for _, option := range options {
 		option(config)
 	}
@@ -75,8 +79,8 @@ func newConsumerConfig(topic, group string, options []ConsumerOption) (*consumer
 		return nil, invalidArgument("WithConcurrency needs 1 to %d, not %d", prefetchMax, config.concurrency)
 	case config.prefetch < 1 || config.prefetch > prefetchMax:
 		return nil, invalidArgument("WithPrefetch needs 1 to %d, not %d", prefetchMax, config.prefetch)
-	case config.extensionMax <= 0:
-		return nil, invalidArgument("WithMaxExtension needs a positive duration")
+	case config.handlerTimeout <= 0:
+		return nil, invalidArgument("WithHandlerTimeout needs a positive duration")
 	}
 	if batch := config.batch; batch != nil {
 		if batch.eventsMax < 1 || batch.eventsMax > prefetchMax || batch.waitMax < 0 {

@@ -26,8 +26,8 @@ const (
 // Park. Only the first of these calls has an effect. A later ack with outputs or a result, which would be dropped,
 // fails with [ErrInvalidArgument].
 //
-// A delivery becomes stale when the event may go to another consumer, such as after a node's crash. Its context is then
-// cancelled, and settling it fails with [ErrStaleDelivery].
+// A delivery becomes stale when it no longer belongs to this consumer, as after a node's crash or the timeout. Its
+// context is then cancelled, and settling it fails with [ErrStaleDelivery].
 type Delivery struct {
 	Record
 	// Attempt counts the deliveries of this event, starting at 1.
@@ -48,6 +48,7 @@ type Delivery struct {
 	// takenAt is zero while the delivery waits in the prefetch queue.
 	takenAt   time.Time
 	inHandler bool
+	worker    *worker
 	batch     *runningBatch
 	ctx       context.Context
 	cancel    context.CancelCauseFunc

@@ -8,12 +8,13 @@ import (
 	"reflect"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
 )
 
-// cancelledHandlerGrace is how long closing waits for handlers to react to their cancellation.
+// cancelledHandlerGrace is how long handlers get to react to their cancellation.
 const cancelledHandlerGrace = time.Second
 
 // Handler processes one delivery. Returning nil acks it. An error or a panic nacks it, with the message as the reason.
@@ -109,6 +110,7 @@ func (c *Consumer) finishJobs() {
 
 // work runs handlers one after another until the consumer stops.
 func (c *Consumer) work(loop handlerLoop) {
+	w := currentWorker(loop)
 	var ctx context.Context
 	var current []*Delivery
 	// A handler that panics or calls runtime.Goexit ends this goroutine, so another takes its place.
@@ -119,14 +121,22 @@ func (c *Consumer) work(loop handlerLoop) {
 		failure := c.reportPanic(current[0], recover())
 		c.settleFailed(ctx, loop.handle, current, failure)
 		c.finishCall(ctx, current, "panic")
-		go c.work(loop)
+		if !w.isHung {
+			go c.work(loop)
+		}
 	}()
 
-	for {
+	for !w.isHung {
 		var err error
 		if ctx, current, err = loop.next(current); err != nil {
 			return
 		}
+		c.mu.Lock()
+		for _, delivery := range current {
+			delivery.worker = w
+		}
+		c.mu.Unlock()
+
 		errorType := ""
 		if err = loop.handle(ctx, current); err != nil {
 			errorType = errorTypeOf(err)
@@ -203,7 +213,6 @@ func (c *Consumer) finish(deliveries ...*Delivery) {
 	// One critical section keeps the window from shrinking between the ack and the end of the call.
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.calls--
 	c.prefetch.finished(len(deliveries), elapsed, c.config.concurrency)
 	for _, delivery := range deliveries {
 		if delivery.state == deliveryHeld {
@@ -213,21 +222,32 @@ func (c *Consumer) finish(deliveries ...*Delivery) {
 		delivery.cancel(nil)
 		c.leaveHandler(delivery)
 	}
+	if w := deliveries[0].worker; w != nil && w.isHung {
+		c.hungCalls--
+	} else {
+		c.endCall()
+	}
+}
+
+// endCall requires c.mu.
+func (c *Consumer) endCall() {
+	if c.calls--; c.calls == 0 && c.stopReason != nil {
+		notify(c.handlersIdle)
+	}
 	c.demandChanged()
 }
 
 // leaveHandler requires c.mu.
 func (c *Consumer) leaveHandler(delivery *Delivery) {
 	delivery.inHandler = false
-	if delivery.state == deliveryStale && delivery.key != "" {
-		key := topicKey{delivery.subscription, delivery.key}
-		if c.staleKeys[key]--; c.staleKeys[key] == 0 {
-			delete(c.staleKeys, key)
-			notify(c.available)
-		}
+	if delivery.state != deliveryStale {
+		return
 	}
-	if c.handlers--; c.handlers == 0 && c.stopReason != nil {
-		notify(c.handlersIdle)
+	key := delivery.orderingKey()
+	c.cancelled[key] = slices.DeleteFunc(c.cancelled[key], func(d *Delivery) bool { return d == delivery })
+	if len(c.cancelled[key]) == 0 {
+		delete(c.cancelled, key)
+		notify(c.available)
 	}
 }
 

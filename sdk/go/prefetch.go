@@ -136,7 +136,7 @@ func (s *subscription) wantedWindow(now time.Time) int {
 		return 0
 	}
 	// Each cancelled handler can block a redelivery of its key, which must not take an idle handler's slot.
-	return min(c.prefetch.limit, s.taken+spare+len(c.staleKeys))
+	return min(c.prefetch.limit, s.taken+spare+len(c.cancelled))
 }
 
 // releaseWaiting releases the deliveries that are unwanted or overdue, and returns when the next one is, or zero.

@@ -161,8 +161,9 @@ func (s *subscription) markStale(delivery *Delivery) {
 	if delivery.batch != nil && delivery.batch.held == 0 {
 		delivery.batch.cancel(errStale)
 	}
-	if delivery.inHandler && delivery.key != "" {
-		s.consumer.staleKeys[topicKey{s, delivery.key}]++
+	if delivery.inHandler {
+		key := delivery.orderingKey()
+		s.consumer.cancelled[key] = append(s.consumer.cancelled[key], delivery)
 	}
 }
 
@@ -234,18 +235,14 @@ func (s *subscription) nextFrames(now time.Time) (frames []*weftv1.SubscribeRequ
 	}
 	wakeAt = earliest(earliest(wakeAt, retryAt), earliest(releaseAt, s.consumer.prefetch.turnEndsAt))
 
-	isExtensionDue := !now.Before(s.extendAt)
-	limit := s.consumer.config.extensionMax
 	if last = isEnding && s.acks.isEmpty(); last {
 		s.isHalfClosed = true
 		s.release(func(*Delivery) bool { return true })
-	} else if isExtensionDue {
-		s.invalidate(func(d *Delivery) bool { return !d.takenAt.IsZero() && now.Sub(d.takenAt) >= limit })
 	}
 	frames = append(frames, s.takeNacks()...)
 
-	if isExtensionDue {
-		s.extendAt = now.Add(min(s.ackDeadline/3, max(limit/4, time.Millisecond)))
+	if !now.Before(s.extendAt) {
+		s.extendAt = now.Add(s.ackDeadline / 3)
 		for ranges := range slices.Chunk(toRanges(slices.Collect(maps.Values(s.held))), ackRangesMax) {
 			extend := &weftv1.SubscribeRequest_Extend{Extend: &weftv1.ExtendFrame{Ranges: ranges}}
 			frames = append(frames, &weftv1.SubscribeRequest{Frame: extend})

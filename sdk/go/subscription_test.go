@@ -100,10 +100,9 @@ func TestRefusalOfALateAckDoesNotApplyToTheRedelivery(t *testing.T) {
 
 func TestStaleDeliveriesAreCancelledAndNotSettled(t *testing.T) {
 	for name, invalidate := range map[string]func(*scriptedConsumer){
-		"no stream":     func(s *scriptedConsumer) { s.abandon() },
-		"new epoch":     func(s *scriptedConsumer) { s.beginEpoch(&weftv1.EpochFrame{Epoch: 8}) },
-		"new dispatch":  func(s *scriptedConsumer) { s.advance(0, generation{epoch: 7, dispatch: 2}) },
-		"extension cap": func(s *scriptedConsumer) { s.framesAfter(2 * time.Hour) },
+		"no stream":    func(s *scriptedConsumer) { s.abandon() },
+		"new epoch":    func(s *scriptedConsumer) { s.beginEpoch(&weftv1.EpochFrame{Epoch: 8}) },
+		"new dispatch": func(s *scriptedConsumer) { s.advance(0, generation{epoch: 7, dispatch: 2}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScriptedConsumer(t)
@@ -175,6 +174,8 @@ func wantRelease(t *testing.T, frame *weftv1.SubscribeRequest, offset uint64) {
 // sleep advances the clock of synctest and the script's clock, and returns the nacks that are due.
 func (s *scriptedConsumer) sleep(pause time.Duration) (nacks []*weftv1.NackFrame) {
 	time.Sleep(pause)
+	s.consumer.replaceHung(time.Now())
+	s.consumer.timeOut(time.Now())
 	for _, frame := range s.framesAfter(pause) {
 		if nack := frame.GetNack(); nack != nil {
 			nacks = append(nacks, nack)
@@ -183,9 +184,9 @@ func (s *scriptedConsumer) sleep(pause time.Duration) (nacks []*weftv1.NackFrame
 	return nacks
 }
 
-func TestWaitingDoesNotCountTowardsTheExtensionLimit(t *testing.T) {
+func TestWaitingDoesNotCountTowardsTheTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScriptedConsumer(t, WithMaxExtension(250*time.Millisecond))
+		s := newScriptedConsumer(t, WithHandlerTimeout(250*time.Millisecond))
 		for offset := range uint64(5) {
 			s.deliver("", offset, 7, 1)
 		}

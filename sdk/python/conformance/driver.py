@@ -157,7 +157,7 @@ class Driver:
         client = self.client(command)
         options = {
             **present(command, "concurrency", "filter", "update_group", "prioritize"),
-            **seconds(command, hold_max="hold_max_ms"),
+            **seconds(command, timeout="handler_timeout_ms"),
         }
         consumer = self.consumers[command["id"]] = client.consume(command["topics"], command["group"], **options)
         self.stoppers[command["id"]] = consumer.close

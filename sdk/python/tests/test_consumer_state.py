@@ -81,7 +81,6 @@ async def test_the_refusal_of_a_late_ack_does_not_apply_to_the_redelivery():
         lambda state: state.on_epoch(events_pb2.EpochFrame(epoch=2, kept=[span(1, 1, epoch=2)])),
         lambda state: deliver(state, 9, dispatch=2),
         lambda state: deliver(state, 1, attempt=2),
-        lambda state: state.extend(started_after=1.0),
     ],
 )
 def test_stale_delivery_is_not_settled(invalidate):
@@ -148,7 +147,7 @@ def test_extends_unsettled_deliveries_and_releases_unstarted_ones():
     queue.add(deliver(state, 1, 2, 3))
     queue.take(5.0).ack()
     queue.take(5.0)
-    state.extend(started_after=4.0)
+    state.extend()
     assert spans(state.take_frames()[0].extend) == [(2, 3)]
     state.release_unstarted()
     [frame] = state.take_frames()

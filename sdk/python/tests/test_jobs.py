@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 import weft
+import weft.blocking
 from weft._consumer_state import ConsumerState
 from weft._delivery import describe_failure
 from weft._prefetch import TURN_S, Prefetch
@@ -184,6 +185,10 @@ def test_a_groups_limits_are_set_and_one_that_differs_is_reported(blocking_clien
     blocking_client.create_group("limited", "billing", exist_ok=True, **declared)
     assert caplog.text.count("declared") == 1
     assert "group billing of topic limited has max_concurrent 0, not the declared 4" in caplog.text
+
+
+def test_a_topic_is_created_with_acked_retention(blocking_client: weft.blocking.Client) -> None:
+    assert blocking_client.create_topic("queue", retention_acked=True).retention.acked
 
 
 def test_a_groups_backoff_is_set_and_changed(blocking_client):

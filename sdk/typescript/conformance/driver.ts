@@ -54,7 +54,7 @@ async function connectClient(command: Command): Promise<void> {
 async function consume(client: Client, command: Command, signal: AbortSignal): Promise<void> {
     const { id, topics, group, concurrency } = command;
     const { filter, prioritize } = command;
-    const settings = { extendMsMax: command.hold_max_ms, filter, prioritize, updateGroup: command.update_group };
+    const settings = { timeoutMs: command.handler_timeout_ms, filter, prioritize, updateGroup: command.update_group };
     const consumer = client.consume(topics, { group, concurrency: concurrency || undefined, signal, ...settings });
     consumers.set(id, consumer);
     const deliveryJson = (event: Delivery) => ({ ...eventJson(event), attempt: event.attempt });

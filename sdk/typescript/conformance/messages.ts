@@ -52,7 +52,7 @@ export interface Command {
     event: EventJson;
     ack?: "committed" | "handled";
     mode?: "handler" | "iterator" | "batch" | "typed" | "deletions" | "flush" | "close";
-    hold_max_ms?: number;
+    handler_timeout_ms?: number;
     filter?: string;
     update_group?: boolean;
     prioritize?: boolean;

@@ -49,7 +49,7 @@ const KNOWN = {
     } satisfies Names<ProducerOptions>,
     consume: {
         ...{ group: 1, concurrency: 1, prefetch: 1, start: 1, ackDeadlineMs: 1, filter: 1, updateGroup: 1 },
-        ...{ prioritize: 1, extendMsMax: 1, signal: 1 },
+        ...{ prioritize: 1, timeoutMs: 1, extendMsMax: 1, signal: 1 },
     } satisfies Names<ConsumeOptions>,
     runBatch: { maxEvents: 1, maxWaitMs: 1 } satisfies Names<BatchOptions>,
     ack: { publish: 1, result: 1 } satisfies Names<PublishingAck>,

@@ -80,19 +80,38 @@ test("new settings extend all deliveries, and closing finishes the handler and r
     await done;
 });
 
-test("a delivery becomes stale when it has been extended for too long", async (context) => {
+test("a hung handler is nacked and replaced, and its event waits for it", async (context) => {
     const node = await FakeNode.start(context);
     const client = await node.connect(context);
     const { handler, next } = controlledHandler();
-    void client.consume("orders", { group: "billing", extendMsMax: 50 }, handler);
+    void client.consume("orders", { group: "billing", timeoutMs: 200 }, handler);
     const stream = await acceptSubscriber(node);
-    stream.deliver(["a"]);
-    const { delivery, finish } = await next();
-    stream.call.write({ frame: { case: "settings", value: { group: { ackDeadlineMs: 30 } } } });
+    stream.deliver([""]);
+    const { delivery } = await next();
     await once(delivery.signal, "abort");
     await assert.rejects(delivery.ackConfirmed(), { code: "STALE_EPOCH" });
-    finish();
-    await client.close();
+    assert.equal(await stream.read(), "nack(the handler timed out after 200 ms) 0-0@1.1");
+
+    // The redelivery is released after a second, by when the handler counts as hung.
+    stream.deliver([""], { attempt: 2 });
+    assert.equal(await stream.read(), "release 0-0@1.1");
+    stream.deliver(["", ""], { attempt: 2 });
+    const other = await next();
+    assert.equal(other.delivery.offset, 1n);
+    other.delivery.nack();
+    other.finish();
+    await client.close({ timeoutMs: 600_000 });
+});
+
+test("too many hung handlers end the consumer", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const hang = () => new Promise(() => {});
+    const running = client.consume("orders", { group: "billing", concurrency: 17, timeoutMs: 1 }, hang);
+    const stream = await acceptSubscriber(node);
+    let first = 0;
+    const feeder = setInterval(() => stream.deliver(Array<string>(17).fill(""), { first: (first += 17) }), 200);
+    await assert.rejects(running, { code: "DEADLINE" }).finally(() => clearInterval(feeder));
 });
 
 test("a waiting delivery is extended, and released after a second", async (context) => {

@@ -40,14 +40,15 @@ pub(super) async fn slow_handler(_: &Suite, client: &DriverClient<'_>) -> Result
     client.stop(consumer).await
 }
 
-/// The extension limit counts only a handler's own time, however long its event has waited in the consumer.
+/// The timeout counts only a handler's own time, however long its event has waited in the consumer.
 pub(super) async fn backlog(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1 })).await?;
     client.call("create_group", json!({ "topic": topic, "group": "g", "ack_deadline_ms": 3_000 })).await?;
     let events: Vec<Value> = (0..16).map(|number| directed(&number.to_string(), "sleep-ms", "400")).collect();
     client.publish(topic, &events).await?;
 
-    let consume = json!({ "topics": [topic], "group": "g", "mode": "handler", "concurrency": 1, "hold_max_ms": 2_500 });
+    let consume =
+        json!({ "topics": [topic], "group": "g", "mode": "handler", "concurrency": 1, "handler_timeout_ms": 2_500 });
     let mut consumer = client.start("consume", consume);
     for _ in &events {
         let started = consumer.notification().await?;
@@ -55,6 +56,26 @@ pub(super) async fn backlog(_: &Suite, client: &DriverClient<'_>) -> Result<()> 
         let finished = consumer.notification().await?;
         ensure!(finished["finished"].is_object(), "a short handler was interrupted: {finished}");
     }
+    client.stop(consumer).await
+}
+
+/// A handler that exceeds its timeout is cancelled, and its event fails with that reason.
+pub(super) async fn timed_out_handler(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    let topic = client.create_topic(json!({ "partitions": 1 })).await?;
+    client.call("create_group", json!({ "topic": topic, "group": "g", "max_deliveries": 1 })).await?;
+    let consume = json!({ "topics": [topic], "group": "g", "mode": "handler", "handler_timeout_ms": 1_000 });
+    let mut consumer = client.start("consume", consume);
+    let publish = json!({ "topic": topic, "events": [directed("a", "sleep-ms", "600000")], "ack": "handled" });
+    client.call("publish", publish).await?;
+    consumer.next("cancelled").await?;
+
+    let mut parked = client.start("observe", json!({ "topic": format!("{topic}.g.parked"), "start": "earliest" }));
+    let headers = parked.next("event").await?["headers"].take();
+    let reason = headers["weft-reason"].as_str().unwrap_or_default();
+    ensure!(reason.contains("the handler timed out after 1"), "the dead letter has the headers {headers}");
+    client.publish(topic, &[event("a", "next")]).await?;
+    consumer.next("finished").await?;
+    client.stop(parked).await?;
     client.stop(consumer).await
 }
 

@@ -239,6 +239,7 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     if args.runs(Part::Consumers) {
         suite.each("slow", report, consumers::slow_handler).await;
         suite.each("backlog", report, consumers::backlog).await;
+        suite.each("timeout", report, consumers::timed_out_handler).await;
         suite.each("result", report, consumers::large_result).await;
         suite.each("crashing", report, consumers::crashing_handler).await;
         suite.each("stale", report, consumers::stale_delivery).await;

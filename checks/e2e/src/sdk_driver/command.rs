@@ -43,7 +43,7 @@ pub(super) struct Command {
     pub(super) topics: Vec<String>,
     pub(super) mode: String,
     pub(super) concurrency: usize,
-    pub(super) hold_max_ms: Option<u64>,
+    pub(super) handler_timeout_ms: Option<u64>,
     pub(super) filter: String,
     pub(super) update_group: bool,
     pub(super) prioritize: bool,

@@ -16,8 +16,8 @@ pub(super) async fn consume(client: Client, command: Command, switch: PauseSwitc
     let id = command.id;
     let mut consumer =
         client.consumer(command.topics, &command.group).concurrency(command.concurrency).paused_by(&switch);
-    if let Some(limit_ms) = command.hold_max_ms {
-        consumer = consumer.auto_extend(Duration::from_millis(limit_ms));
+    if let Some(limit_ms) = command.handler_timeout_ms {
+        consumer = consumer.timeout(Duration::from_millis(limit_ms));
     }
     if command.prioritize {
         consumer = consumer.prioritize();

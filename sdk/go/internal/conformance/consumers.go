@@ -14,8 +14,8 @@ import (
 
 func (d *driver) consume(ctx context.Context, client *weft.Client, cmd *command) error {
 	options := []weft.ConsumerOption{weft.WithTopics(cmd.Topics[1:]...), weft.WithConcurrency(max(cmd.Concurrency, 1))}
-	if cmd.HoldMaxMs > 0 {
-		options = append(options, weft.WithMaxExtension(millis(cmd.HoldMaxMs)))
+	if cmd.HandlerTimeoutMs > 0 {
+		options = append(options, weft.WithHandlerTimeout(millis(cmd.HandlerTimeoutMs)))
 	}
 	if cmd.Prioritize {
 		options = append(options, weft.WithPriorities())

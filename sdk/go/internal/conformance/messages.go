@@ -41,19 +41,19 @@ type command struct {
 	AckDeadlineMs int64 `json:"ack_deadline_ms"`
 	MaxDeliveries int   `json:"max_deliveries"`
 
-	Events      []jsonEvent
-	Event       jsonEvent
-	Ack         string
-	Mode        string
-	Concurrency int
-	HoldMaxMs   int64 `json:"hold_max_ms"`
-	Filter      string
-	Prioritize  bool
-	UpdateGroup bool   `json:"update_group"`
-	MaxEvents   int    `json:"max_events"`
-	MaxWaitMs   *int64 `json:"max_wait_ms"`
-	Start       string
-	UntilEnd    bool `json:"until_end"`
+	Events           []jsonEvent
+	Event            jsonEvent
+	Ack              string
+	Mode             string
+	Concurrency      int
+	HandlerTimeoutMs int64 `json:"handler_timeout_ms"`
+	Filter           string
+	Prioritize       bool
+	UpdateGroup      bool   `json:"update_group"`
+	MaxEvents        int    `json:"max_events"`
+	MaxWaitMs        *int64 `json:"max_wait_ms"`
+	Start            string
+	UntilEnd         bool `json:"until_end"`
 
 	// Key is plain text for a call, and base64 otherwise.
 	Key      string

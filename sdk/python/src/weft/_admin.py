@@ -44,6 +44,7 @@ class TopicAdmin:
         compacted: bool = False,
         retention: float = 0,
         retention_bytes: int = 0,
+        retention_acked: bool = False,
         event_bytes_max: int = 1 << 20,
         dedup_window: float | None = None,
         partitioner: Literal["weft", "murmur2"] = "murmur2",
@@ -57,6 +58,7 @@ class TopicAdmin:
             compacted: Keeps only the newest event of each key, as `key_value` requires.
             retention: Seconds after which events are deleted; 0 keeps them.
             retention_bytes: The size of a partition above which its oldest events are deleted; 0 for no limit.
+            retention_acked: Deletes events once all of the topic's groups have handled them.
             event_bytes_max: The maximum size of an encoded event, at most 8 MiB.
             dedup_window: Seconds for which an event with the same `source` and `id` is not stored again. The
                 default is 120, and 0 disables deduplication.
@@ -71,7 +73,8 @@ class TopicAdmin:
             dedup_window_ms=None if dedup_window is None else to_millis("dedup_window", dedup_window),
             partitioner=choose("partitioner", partitioner, _PARTITIONERS),
         )
-        if compacted or retention or retention_bytes:
+        if compacted or retention or retention_bytes or retention_acked:
+            request.retention.acked = retention_acked
             request.retention.compacted = compacted
             request.retention.age_ms = to_millis("retention", retention, 315_360_000_000)
             request.retention.partition_bytes = in_range("retention_bytes", retention_bytes, 0, 2**63)

@@ -3,8 +3,10 @@
 import asyncio
 import copy
 import math
+import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, Literal, Self, TypedDict
 
 from . import _sigterm
@@ -19,6 +21,7 @@ from ._producer import CLOSE_TIMEOUT_S, close_timeout
 from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._subscription import ConsumerContext, Subscription
 from ._tasks import Signal, log, spawn
+from ._timeouts import CANCELLATION_GRACE_S, EXTRA_HUNG_MAX, check_interval, report_timeout
 from .v1 import events_pb2
 lazy from ._client import Client
 
@@ -40,8 +43,13 @@ class ConsumerOptions(TypedDict, total=False):
     """
     prioritize: bool
     """Prefers the topics in the order in which they are listed. By default, they take turns."""
+    timeout: float
+    """Seconds after which an unsettled delivery is nacked, and its handler is cancelled. Defaults to 3,600.
+
+    A handler that does not return then is replaced. `Consumer.run` raises DEADLINE if too many accumulate.
+    """
     hold_max: float
-    """Seconds for which the application can hold a delivery before it becomes stale. Defaults to 3,600."""
+    """Another name for `timeout`."""
     start: Literal["earliest", "now"]
     """The initial position, if this consumer creates the group. Defaults to "earliest"."""
     ack_deadline: float
@@ -73,7 +81,7 @@ class Consumer:
             raise invalid("a consumer needs a topic and a group; to read without a group, use observe()")
         self._connection = connection
         self._concurrency = in_range("concurrency", options.get("concurrency", 1), 1, PREFETCH_MAX)
-        hold_max = positive("hold_max", options.get("hold_max", 3600.0))
+        self._timeout = positive("timeout", options.get("timeout", options.get("hold_max", 3600.0)))
         self._requests = [
             events_pb2.SubscribeOpen(
                 topic=name,
@@ -97,7 +105,7 @@ class Consumer:
         if options.get("update_group"):
             ack_deadline_ms = self._requests[0].ack_deadline_ms or None
             update = events_pb2.GroupSettings(filter=options.get("filter"), ack_deadline_ms=ack_deadline_ms)
-        self._context = ConsumerContext(connection, self._queue, hold_max, self._free, update)
+        self._context = ConsumerContext(connection, self._queue, self._free, update)
         self._close_client = client.close
         self._reply = client.reply
         self._close_reason = CLOSED_REASON
@@ -106,6 +114,7 @@ class Consumer:
         self._failure: WeftError | None = None
         self._closing: asyncio.Task[None] | None = None
         self._suspending: asyncio.Task[None] | None = None
+        self._watchdog: asyncio.Task[None] | None = None
         self._resumed = Signal()
         self._stopped = Signal()
         self._is_managed = False
@@ -260,6 +269,20 @@ class Consumer:
             return
         self._connection.check_loop()
         self._watch([Subscription(self._context, request) for request in self._requests])
+        self._watchdog = spawn(self._enforce_timeout())
+
+    async def _enforce_timeout(self) -> None:
+        while True:
+            await asyncio.sleep(check_interval(self._timeout))
+            started_before = time.monotonic() - self._timeout
+            if self._pool:
+                self._pool.replace_hung(started_before - CANCELLATION_GRACE_S)
+                if (hung := len(self._pool.hung)) > self._concurrency + EXTRA_HUNG_MAX and not self._closing:
+                    message = f"{hung} handlers have not returned after their timeout: restart the process"
+                    self._failure = WeftError(ErrorCode.DEADLINE, message)
+                    self._begin_close(CLOSE_TIMEOUT_S)
+            for subscription in self._subscriptions:
+                subscription.state.time_out(started_before, partial(report_timeout, timeout=self._timeout))
 
     def _free(self) -> int:
         return self._queue.free(self._has_started_delivery)
@@ -321,13 +344,13 @@ class Consumer:
         return self._closing
 
     async def _leave(self, timeout: float) -> None:
-        workers = list(self._pool.workers) if self._pool else []
+        pool = self._pool
         try:
-            if workers:
-                await asyncio.wait(workers, timeout=None if timeout == math.inf else timeout)
-            if workers and isinstance(timeout, _sigterm.DefaultTimeout) and _sigterm.is_received():
-                await asyncio.wait(workers, timeout=self._context.hold_max)
-            if (workers or _sigterm.is_received()) and self._has_started_delivery():
+            if pool:
+                await pool.wait_until_ended(timeout)
+            if pool and isinstance(timeout, _sigterm.DefaultTimeout) and _sigterm.is_received():
+                await pool.wait_until_ended(self._timeout)
+            if (pool or _sigterm.is_received()) and self._has_started_delivery():
                 log.warning(
                     "the consumer of group %r closed before its running jobs finished, so they will run again; to let "
                     "a handler finish, call close() with a longer timeout",
@@ -335,7 +358,8 @@ class Consumer:
                 )
             await self._leave_group(min(max(timeout, 1.0), LEAVE_TIMEOUT_S))
         finally:
-            for task in (*workers, *(subscription.task for subscription in self._subscriptions)):
+            workers = pool.workers | pool.hung if pool else ()
+            for task in filter(None, (self._watchdog, *workers, *(each.task for each in self._subscriptions))):
                 task.cancel()
 
     async def _leave_group(self, timeout: float) -> None:

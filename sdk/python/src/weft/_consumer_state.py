@@ -15,7 +15,6 @@ from .v1 import events_pb2
 
 FRAME_RANGES_MAX = 4096
 CLAIMS_MAX = 20_000
-# How long a delivery waits for the application before it is released to the group.
 
 _RELEASE = (0, False, True, "")
 
@@ -71,6 +70,9 @@ class ConsumerState:
     def has_started_delivery(self) -> bool:
         """Returns whether the application has a delivery that is neither settled nor stale."""
         return any(held._started_at is not None for held in self._held.values())
+
+    def unsent_ack_count(self) -> int:
+        return len(self._acks)
 
     def started_count(self) -> int:
         return sum(held._started_at is not None for held in self._held.values())
@@ -195,9 +197,16 @@ class ConsumerState:
             self._nacks.setdefault((0, False, release, reason), []).extend(deliveries)
             self._on_sendable()
 
-    def extend(self, started_after: float) -> None:
-        """Extends all deadlines, except that deliveries which the application got before a time become stale."""
-        self._invalidate(lambda held: held._started_at is not None and held._started_at <= started_after)
+    def time_out(self, started_before: float, report: Callable[[Delivery], str]) -> None:
+        """Nacks and invalidates the deliveries that the application got before a time. `report` returns the reason."""
+        for delivery in self._held.values():
+            if delivery._started_at is not None and delivery._started_at < started_before:
+                self._nacks.setdefault((0, False, False, report(delivery)), []).append(delivery)
+                delivery.stale = True
+        if self._invalidate(lambda held: held.stale):
+            self._on_sendable()
+
+    def extend(self) -> None:
         self._is_extension_due = True
         self._on_sendable()
 

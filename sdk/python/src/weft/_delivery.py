@@ -4,6 +4,7 @@ import asyncio
 import os
 import traceback
 from collections.abc import Awaitable, Generator, Iterable
+from types import FrameType
 from typing import Any
 
 from ._arguments import to_bytes, to_millis
@@ -16,6 +17,9 @@ lazy from ._consumer_state import ConsumerState
 
 RESULT_BYTES_MAX = 4096
 REASON_CHARACTERS_MAX = 1024
+
+# Frames with their line numbers, outermost first.
+Frames = list[tuple[FrameType, int]]
 
 # This SDK and the standard library.
 _LIBRARY_PREFIXES = (os.path.dirname(__file__) + os.sep, os.path.dirname(traceback.__file__) + os.sep, "<frozen ")
@@ -50,18 +54,22 @@ def text_of(error: BaseException) -> str:
 
 
 def describe_failure(error: BaseException) -> str:
-    """Returns a reason such as `KeyError: 'card' (billing.py:12 in charge)`.
+    """Returns a reason such as `KeyError: 'card' (billing.py:12 in charge)`."""
+    text = f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
+    return with_location(text, list(traceback.walk_tb(error.__traceback__)))
 
-    The location is the innermost one outside libraries, if there is any: that of a database driver is the same for all
-    queries.
-    """
-    frames = list(traceback.walk_tb(error.__traceback__))
+
+def describe_position(delivery: Delivery) -> str:
+    return f"{delivery.topic}/{delivery.partition}/{delivery.offset}"
+
+
+def with_location(text: str, frames: Frames) -> str:
+    """Appends the innermost location outside libraries: that of a database driver is the same for all queries."""
     in_application = [(frame, line) for frame, line in frames if not _is_library(frame.f_code.co_filename)]
     location = ""
     if frames:
         frame, line = (in_application or frames)[-1]
         location = f" ({os.path.basename(frame.f_code.co_filename)}:{line} in {frame.f_code.co_name})"
-    text = f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
     # The node keeps 1,024 bytes, which must include the location.
     room = max(REASON_CHARACTERS_MAX - len(location.encode(errors="replace")), 0)
     return text.encode(errors="replace")[:room].decode(errors="ignore") + location
@@ -74,7 +82,7 @@ class Delivery(StoredEvent):
 
     Attributes:
         attempt: The delivery count, starting at 1.
-        stale: Whether the delivery has become invalid, for example by a node's crash. The event is then delivered again.
+        stale: Whether the delivery has become invalid, for example by a node's crash or the handler's timeout.
     """
 
     __slots__ = (
@@ -88,6 +96,7 @@ class Delivery(StoredEvent):
         "_result",
         "_started_at",
         "_state",
+        "_thread_id",
         "attempt",
         "stale",
     )
@@ -122,6 +131,8 @@ class Delivery(StoredEvent):
         self._confirmation: Confirmation | None = None
         # The task that runs the delivery's handler, and all deliveries of that call.
         self._handler_call: tuple[asyncio.Task[None], list[Delivery]] | None = None
+        # The thread that runs the handler, with the blocking API.
+        self._thread_id: int | None = None
 
     def ack(self, result: bytes | str = b"", *, publish: Output | Iterable[Output] = ()) -> Awaitable[None]:
         """Acks the event. `result`, at most 4 KiB, goes to publishers that wait with `ack="handled"`.

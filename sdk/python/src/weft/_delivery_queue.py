@@ -4,7 +4,7 @@ import asyncio
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from itertools import chain, islice
 
 from ._delivery import Delivery
@@ -21,6 +21,11 @@ CATCH_UP_TURNS = 6
 
 def _release_at(delivery: Delivery) -> float:
     return delivery._received_at + WAIT_MAX_S
+
+
+def _ordering_key(delivery: Delivery) -> Hashable:
+    """An event without a key is ordered only with respect to its own redeliveries."""
+    return delivery.topic, delivery.key or (delivery.partition, delivery.offset)
 
 
 class DeliveryQueue:
@@ -52,7 +57,7 @@ class DeliveryQueue:
         self._is_catching_up = False
         self._caught_up = Signal()
         # The keys of stale deliveries whose handlers still run, and the deliveries that wait for them.
-        self._busy_keys: Counter[tuple[str, bytes]] = Counter()
+        self._busy_keys: Counter[Hashable] = Counter()
         self._blocked: list[Delivery] = []
 
     def attach_handlers(self, count: int, batch_size: int) -> None:
@@ -74,6 +79,9 @@ class DeliveryQueue:
         if self._handlers:
             return (self._handlers - self.running_count) * self._batch_size
         return int(self.is_asking() or not has_started_delivery())
+
+    def waiting_count(self) -> int:
+        return len(self._waiting)
 
     def blocked_count(self) -> int:
         return len(self._blocked)
@@ -146,7 +154,7 @@ class DeliveryQueue:
                 self._taken_at = None
             while self._waiting and not (self.is_stopped or self.is_paused):
                 delivery = self._waiting.popleft()
-                if self._busy_keys and (delivery.topic, delivery.key) in self._busy_keys:
+                if self._busy_keys and _ordering_key(delivery) in self._busy_keys:
                     self._blocked.append(delivery)
                 elif not delivery.stale:
                     delivery._started_at = now
@@ -209,13 +217,13 @@ class DeliveryQueue:
         self.remove(lambda delivery: delivery.stale)
         self.changed.notify()
         running = [delivery for delivery in deliveries if delivery._handler_call]
-        self._busy_keys.update((delivery.topic, delivery.key) for delivery in running if delivery.key)
+        self._busy_keys.update(map(_ordering_key, running))
         for worker, batch in dict(each._handler_call for each in running if each._handler_call).items():
             if all(delivery.stale or delivery._is_settled for delivery in batch):
                 worker.cancel()
 
     def on_stale_handler_end(self, deliveries: list[Delivery]) -> None:
-        self._busy_keys -= Counter((delivery.topic, delivery.key) for delivery in deliveries)
+        self._busy_keys -= Counter(map(_ordering_key, deliveries))
         with self._lock:
             self._waiting.extendleft(reversed(self._blocked))
         self._available.notify(len(self._blocked))

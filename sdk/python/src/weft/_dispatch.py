@@ -1,7 +1,9 @@
 """Handlers, and the tasks that run them."""
 
 import asyncio
+import contextvars
 import inspect
+import math
 import time
 from collections.abc import Awaitable, Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
@@ -9,12 +11,13 @@ from typing import Any, NamedTuple
 
 from . import _tracing
 from ._arguments import in_range, to_millis
-from ._delivery import Delivery, check_result, describe_failure
+from ._delivery import Delivery, check_result, describe_failure, describe_position
 from ._delivery_queue import DeliveryQueue
 from ._errors import WeftError, invalid
 from ._outputs import Output
 from ._serializers import Serializer
-from ._tasks import log
+from ._tasks import Signal, log
+from ._timeouts import report_hung
 lazy from . import blocking
 
 PREFETCH_MAX = 10_000
@@ -95,19 +98,50 @@ class WorkerPool:
         reply: Callable[[Delivery, bytes | str], Awaitable[object]] | None = None,
     ) -> None:
         self.workers: set[asyncio.Task[None]] = set()
+        # Former workers, whose handlers have ignored their cancellation.
+        self.hung: set[asyncio.Task[None]] = set()
+        self._calls: dict[asyncio.Task[None], list[Delivery]] = {}
+        self._worker_left = Signal()
         self._queue = queue
         self._handler = handler
         self._batches = batches
         self._on_processed = on_processed
         self._reply = reply
+        self._context = contextvars.copy_context()
         queue.attach_handlers(concurrency, batches.max_events if batches else 1)
         for _ in range(concurrency):
             self._start_worker()
 
+    async def wait_until_ended(self, timeout: float) -> None:
+        """Waits at most `timeout` seconds for all workers that are not hung."""
+        deadline = time.monotonic() + timeout
+        while self.workers and (remaining := deadline - time.monotonic()) > 0:
+            await self._worker_left.wait(None if remaining == math.inf else remaining)
+
+    def replace_hung(self, started_before: float) -> None:
+        """Replaces the workers that still run a stale delivery which they got before a time."""
+        for worker, batch in list(self._calls.items()):
+            if (batch[0]._started_at or 0.0) < started_before and any(delivery.stale for delivery in batch):
+                report_hung(batch[0])
+                self._end_call(worker)
+                self._remove_worker(worker)
+                self.hung.add(worker)
+                self._start_worker()
+
     def _start_worker(self) -> None:
-        worker = asyncio.create_task(self._work())
-        self.workers.add(worker)
-        worker.add_done_callback(self.workers.discard)
+        if not self._queue.is_stopped:
+            worker = asyncio.create_task(self._work(), context=self._context.copy())
+            self.workers.add(worker)
+            worker.add_done_callback(self._remove_worker)
+
+    def _remove_worker(self, worker: asyncio.Task[None]) -> None:
+        self.workers.discard(worker)
+        self.hung.discard(worker)
+        self._worker_left.notify()
+
+    def _end_call(self, worker: asyncio.Task[None]) -> None:
+        if batch := self._calls.pop(worker, None):
+            self._queue.on_handler_end(len(batch), time.monotonic() - (batch[0]._started_at or 0.0))
 
     async def _work(self) -> None:
         worker = asyncio.current_task()
@@ -122,7 +156,7 @@ class WorkerPool:
                 break
 
         # A task stays marked as cancelled, which would confuse the timeouts of later handlers.
-        if not queue.is_stopped:
+        if worker not in self.hung:
             self._start_worker()
 
     async def _process(self, worker: asyncio.Task[None], batch: list[Delivery]) -> bool:
@@ -130,6 +164,7 @@ class WorkerPool:
         first = batch[0]
         failure: BaseException | None = None
         self._queue.running_count += 1
+        self._calls[worker] = batch
         for delivery in batch:
             delivery._handler_call = (worker, batch)
         try:
@@ -146,8 +181,7 @@ class WorkerPool:
             failure = error
             _nack_all(batch, error)
         finally:
-            seconds = time.monotonic() - (first._started_at or 0.0)
-            self._queue.on_handler_end(len(batch), seconds)
+            self._end_call(worker)
             stale = []
             for delivery in batch:
                 delivery._handler_call = None
@@ -156,7 +190,7 @@ class WorkerPool:
             if stale:
                 self._queue.on_stale_handler_end(stale)
         if self._on_processed:
-            self._on_processed(first.topic, seconds, failure)
+            self._on_processed(first.topic, time.monotonic() - (first._started_at or 0.0), failure)
         return not (stale or isinstance(failure, asyncio.CancelledError))
 
     async def _finish(self, delivery: Delivery, result: object) -> None:
@@ -167,7 +201,7 @@ class WorkerPool:
             try:
                 await self._reply(delivery, result)
             except (WeftError, UnicodeEncodeError) as error:
-                log.warning("cannot reply to %s: %s", _position(delivery), error)
+                log.warning("cannot reply to %s: %s", describe_position(delivery), error)
 
     async def _process_batch(self, batch: list[Delivery]) -> Exception | None:
         """Settles a batch, in halves if it fails and may hold a poison event. Returns the first call's error."""
@@ -208,10 +242,6 @@ def _must_fail_alone(delivery: Delivery) -> bool:
     return delivery.attempt > 1 or delivery._state.max_deliveries == 1
 
 
-def _position(delivery: Delivery) -> str:
-    return f"{delivery.topic}/{delivery.partition}/{delivery.offset}"
-
-
 def _reject_outputs(result: object) -> None:
     # A plain ack would lose them.
     if result is not None and isinstance(result[0] if isinstance(result, (list, tuple)) and result else result, Output):
@@ -227,7 +257,7 @@ def _ack_with(delivery: Delivery, result: object, may_be_large: bool) -> None:
         except (WeftError, UnicodeEncodeError) as error:
             # The handler has succeeded, so it must not run again.
             if not may_be_large:
-                log.warning("acking %s without the handler's result: %s", _position(delivery), error)
+                log.warning("acking %s without the handler's result: %s", describe_position(delivery), error)
     delivery.ack(encoded)
 
 
@@ -237,7 +267,7 @@ def _nack_all(batch: list[Delivery], error: BaseException) -> None:
     else:
         reason = describe_failure(error)
         if not all(delivery.stale for delivery in batch):
-            events = _position(batch[0]) + (f" and {len(batch) - 1} more" if len(batch) > 1 else "")
+            events = describe_position(batch[0]) + (f" and {len(batch) - 1} more" if len(batch) > 1 else "")
             log.warning("the handler failed on %s, attempt %d", events, batch[0].attempt, exc_info=error)
     for delivery in batch:
         delivery.nack(reason=reason)

@@ -20,6 +20,8 @@ SubscribeStream = Stream[events_pb2.SubscribeResponse]
 
 # How long a node keeps the deliveries of a consumer that has no stream.
 CLAIM_TIMEOUT_S = 10.0
+# The time between writes of acks, while the application has enough other deliveries to work on.
+ACK_INTERVAL_S = 0.005
 
 
 class ConsumerContext(NamedTuple):
@@ -27,7 +29,6 @@ class ConsumerContext(NamedTuple):
 
     connection: Connection
     queue: DeliveryQueue
-    hold_max: float
     free: Callable[[], int]
     """Returns how many deliveries the application can start now."""
     group_update: events_pb2.GroupSettings | None
@@ -242,12 +243,15 @@ class Subscription:
         return min((delay for delay in delays if delay is not None), default=None)
 
     async def _write_frames(self, stream: SubscribeStream) -> None:
+        written_at = 0.0
         while True:
+            await self._gather_acks(written_at + ACK_INTERVAL_S)
             frames = self._take_frames()
             for frame in frames:
                 if not await stream.write(frame.SerializeToString()):
                     return
             if frames:
+                written_at = time.monotonic()
                 continue
             if self._is_leaving and self.state.output_acks.is_empty():
                 # Deliveries can have arrived while acks with outputs were pending.
@@ -258,10 +262,15 @@ class Subscription:
                 return
             await self._sendable.wait(self._next_check_delay())
 
+    async def _gather_acks(self, due_at: float) -> None:
+        """An ack frees a slot of the window, so acks wait only while they are fewer than the waiting deliveries."""
+        while 0 < self.state.unsent_ack_count() < self._queue.waiting_count() and (now := time.monotonic()) < due_at:
+            await self._sendable.wait(due_at - now)
+
     async def _extend_deadlines(self) -> None:
         while True:
             await self._settings_changed.wait(self._ack_deadline / 3)
-            self.state.extend(started_after=time.monotonic() - self._context.hold_max)
+            self.state.extend()
 
 
 def _release(deliveries: list[Delivery]) -> None:

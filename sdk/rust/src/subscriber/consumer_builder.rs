@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::FutureExt;
 
 use super::consumer::{Consumer, Delivery};
-use super::runner::{self, Batching, HandlerError};
+use super::runner::{self, Batching, HandlerError, HandlerLimits};
+use super::running::CHECK_INTERVAL_MAX;
 use super::{PauseSwitch, StartAt, SubscriberBuilder, group};
 use crate::client::Client;
 use crate::error::Error;
@@ -74,7 +75,15 @@ impl ConsumerBuilder {
         ConsumerBuilder { template: self.template.credit(deliveries), ..self }
     }
 
-    /// Sets how long a delivery's ack deadline is extended. Defaults to 1 hour; zero disables extension.
+    /// Sets how long a handler may hold a delivery. Its future is then dropped, and the event is nacked. Defaults to 1 hour.
+    ///
+    /// A handler that blocks its thread stops only at its next await point, and its event is not started again until then. Without
+    /// a handler, the delivery becomes void at this limit.
+    pub fn timeout(self, limit: Duration) -> Self {
+        self.auto_extend(limit)
+    }
+
+    /// Another name for [`timeout`](Self::timeout). Zero disables the extension of ack deadlines.
     ///
     /// See [`SubscriberBuilder::auto_extend`].
     pub fn auto_extend(self, limit: Duration) -> Self {
@@ -175,9 +184,9 @@ impl ConsumerBuilder {
         H: Fn(Delivery) -> F + Send + Sync + 'static,
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
-        let concurrency = self.concurrency;
         let handler = Arc::new(move |mut batch: Vec<Delivery>| handler(batch.remove(0)).boxed());
-        runner::run(self.open().await?, concurrency, None, handler, shutdown.map(drop).boxed()).await
+        let (consumer, limits) = self.open_for_handlers().await?;
+        runner::run(consumer, limits, None, handler, shutdown.map(drop).boxed()).await
     }
 
     /// Like [`run`](Self::run), with a handler for [batches](Self::batch) of deliveries. See [`Consumer::next_batch`].
@@ -226,7 +235,17 @@ impl ConsumerBuilder {
         let needed = (batching.events_max.saturating_mul(concurrency) as u64).min(group::WINDOW_MAX);
         let prefetch = self.template.credit.unwrap_or(group::CREDIT).max(needed);
         let handler = Arc::new(move |batch| handler(batch).boxed());
-        let consumer = self.prefetch(prefetch).open().await?;
-        runner::run(consumer, concurrency, Some(batching), handler, shutdown.map(drop).boxed()).await
+        let (consumer, limits) = self.prefetch(prefetch).open_for_handlers().await?;
+        runner::run(consumer, limits, Some(batching), handler, shutdown.map(drop).boxed()).await
+    }
+
+    async fn open_for_handlers(mut self) -> Result<(Consumer, HandlerLimits), Error> {
+        let timeout = self.template.extension_max;
+        if !timeout.is_zero() {
+            // A delivery must still be valid when it is nacked for its timeout.
+            self.template.extension_max = timeout.saturating_add(2 * CHECK_INTERVAL_MAX);
+        }
+        let limits = HandlerLimits { concurrency: self.concurrency, timeout };
+        Ok((self.open().await?, limits))
     }
 }

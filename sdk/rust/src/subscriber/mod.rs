@@ -13,6 +13,7 @@ mod outputs;
 mod pause;
 mod prefetch;
 mod runner;
+mod running;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

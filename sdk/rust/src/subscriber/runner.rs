@@ -1,20 +1,19 @@
 //! Runs a handler for each delivery or batch of a consumer, and settles the deliveries by its outcome.
 
 use std::any::Any;
-use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::task::{self, JoinSet};
+use tokio::task;
 use tokio::time::Instant;
 
 use super::consumer::{Consumer, Delivery, Handle, log_skipped};
 use super::group::NackKind;
 use super::prefetch::FinishedWork;
+use super::running::RunningHandlers;
 use crate::error::Error;
 use crate::telemetry::HandlerContext;
 
@@ -26,6 +25,14 @@ pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 
 type Handler = Arc<dyn Fn(Vec<Delivery>) -> BoxFuture<'static, Result<(), HandlerError>> + Send + Sync>;
 
+/// How many handlers run at a time, and for how long.
+#[derive(Clone, Copy)]
+pub(super) struct HandlerLimits {
+    pub(super) concurrency: usize,
+    /// Zero means no limit.
+    pub(super) timeout: Duration,
+}
+
 /// The limits of a batch. See [`Consumer::next_batch`].
 #[derive(Clone, Copy)]
 pub(super) struct Batching {
@@ -33,60 +40,35 @@ pub(super) struct Batching {
     pub(super) wait_max: Duration,
 }
 
-#[derive(Default)]
-struct RunningHandlers {
-    tasks: JoinSet<()>,
-    /// The start time, keys and deliveries of each task.
-    deliveries: HashMap<task::Id, (Instant, Vec<(Bytes, Handle)>)>,
-}
-
-impl RunningHandlers {
-    fn start(&mut self, handler: Handler, batch: Vec<Delivery>) {
-        let entries = batch.iter().map(|delivery| (delivery.event.key.clone(), delivery.handle.clone())).collect();
-        self.deliveries.insert(self.tasks.spawn(handle(handler, batch)).id(), (Instant::now(), entries));
-    }
-
-    /// Whether a handler of this key was cancelled but has not stopped, which it does only at an await point.
-    fn is_cancelling(&self, key: &Bytes) -> bool {
-        !key.is_empty()
-            && self
-                .deliveries
-                .values()
-                .flat_map(|(_, entries)| entries)
-                .any(|(running, handle)| running == key && handle.is_stale())
-    }
-
-    /// Waits for a handler to end, and returns its number of events and its duration. Returns `None` if none is running.
-    async fn join_next(&mut self) -> Option<(usize, Duration)> {
-        let id = self.tasks.join_next_with_id().await?.map_or_else(|error| error.id(), |(id, ())| id);
-        self.deliveries.remove(&id).map(|(began, entries)| (entries.len(), began.elapsed()))
-    }
-}
-
 pub(super) async fn run(
     mut consumer: Consumer,
-    concurrency: usize,
+    HandlerLimits { concurrency, timeout }: HandlerLimits,
     batching: Option<Batching>,
     handler: Handler,
     mut shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), Error> {
-    let mut running = RunningHandlers::default();
-    let mut waiting: Option<Vec<Delivery>> = None;
+    let mut running = RunningHandlers::new(timeout);
+    // The batches that must wait for a cancelled handler of one of their events.
+    let mut waiting: Vec<Vec<Delivery>> = Vec::new();
     let outcome = loop {
-        if let Some(batch) = waiting.take_if(|batch| !batch.iter().any(|it| running.is_cancelling(&it.event.key))) {
+        waiting.retain(|batch| !batch.iter().all(|delivery| delivery.handle.is_stale()));
+        while running.len() < concurrency
+            && let Some(index) = waiting.iter().position(|batch| !batch.iter().any(|it| running.is_cancelling(it)))
+        {
+            let batch = waiting.remove(index);
             if consumer.pause_switch().is_paused() {
                 batch.iter().for_each(|delivery| delivery.handle.refuse(NackKind::Release));
             } else {
-                running.start(handler.clone(), batch);
+                running.start(batch, |batch| handle(handler.clone(), batch));
             }
         }
-        let idle = if waiting.is_some() { 0 } else { concurrency.saturating_sub(running.tasks.len()) };
+        let idle = concurrency.saturating_sub(running.len());
         tokio::select! {
             biased;
             () = &mut shutdown => break Ok(()),
             Some((events, duration)) = running.join_next() => consumer.record(FinishedWork { events, duration, concurrency }),
             received = receive(&mut consumer, batching, idle), if idle > 0 => match received {
-                Ok(batch) => waiting = batch,
+                Ok(batch) => waiting.extend(batch),
                 Err(error) => break Err(error),
             },
         }

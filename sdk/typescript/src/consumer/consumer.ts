@@ -1,15 +1,7 @@
 import { Deferred, ignore, onAbort, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import { pollUntil, type ReceiveOptions, type WaitOptions, withDeadline } from "../deadline.js";
-import {
-    checkInteger,
-    checkName,
-    checkOptions,
-    choose,
-    closedError,
-    invalidArgument,
-    type WeftError,
-} from "../errors.js";
+import { checkInteger, checkName, checkOptions, choose, closedError, invalidArgument, WeftError } from "../errors.js";
 import { StartAt } from "../generated/weft/v1/events_pb.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "../lifecycle.js";
 import { describeThrown } from "../logging.js";
@@ -39,6 +31,10 @@ const TIME_SLICE_MS = 10;
 /** After a slice this long, the event loop gets several turns, because each write takes more than one. */
 const LONG_SLICE_MS = 50;
 const CATCH_UP_TURNS = 16;
+/** How long a handler that has timed out may take to return, before another takes its place. */
+const CANCELLATION_GRACE_MS = 1000;
+/** How many more handlers than the concurrency may hang, before the consumer fails. */
+const EXTRA_HUNG_MAX = 16;
 
 /** Options of `client.consume`. */
 export interface ConsumeOptions {
@@ -61,7 +57,12 @@ export interface ConsumeOptions {
     filter?: string;
     /** Applies a wider `filter` and a longer `ackDeadlineMs` to an existing group, on joining. Defaults to false. */
     updateGroup?: boolean;
-    /** Milliseconds for which the application can hold a delivery before it becomes stale. Defaults to one hour. */
+    /**
+     * Milliseconds after which an unsettled delivery is nacked, and its signal is aborted. Defaults to one hour. A
+     * handler that does not return then is replaced. The consumer fails with `DEADLINE` if too many accumulate.
+     */
+    timeoutMs?: number;
+    /** Another name for `timeoutMs`. */
     extendMsMax?: number;
     /** Closes the consumer gracefully. */
     signal?: AbortSignal;
@@ -94,7 +95,11 @@ export class Consumer implements AsyncIterable<Delivery> {
     /** Wakes the callers of `receive`. */
     private readonly receivers = new Set<() => void>();
     private runner: Runner | undefined;
-    private runningHandlers = 0;
+    /** The running calls of the handler, except the hung ones. */
+    private readonly calls = new Set<Batch>();
+    private hungCalls = 0;
+    private readonly timeoutMs: number;
+    private readonly watchdog: NodeJS.Timeout;
     private batchTimer: NodeJS.Timeout | undefined;
     private isPaused = false;
     /** Set from when the consumer starts to leave its group for a pause until it joins again. */
@@ -131,6 +136,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         connection.warnOfUnknown("consume", options);
         this.concurrency = checkInteger("concurrency", options.concurrency ?? 1, 1, PREFETCH_MAX);
         this.settings = subscriptionSettings(options, this.concurrency);
+        this.timeoutMs = checkInteger("timeoutMs", options.timeoutMs ?? options.extendMsMax ?? 3_600_000, 1);
         const priorities = options.prioritize ? names : undefined;
         this.inbox = new Inbox(priorities);
         this.prefetch = new Prefetch(this.settings.prefetch, priorities);
@@ -150,12 +156,11 @@ export class Consumer implements AsyncIterable<Delivery> {
                 this.inbox.tidy();
                 this.dispatch();
             },
-            onFailure: (error) => {
-                this.failure ??= error;
-                void this.close();
-            },
+            onFailure: (error) => this.fail(error),
         };
         this.subscriptions = names.map((topic) => new Subscription(connection, topic, this.settings, sink));
+        const checkMs = Math.min(Math.max(this.timeoutMs / 10, 10), 1000);
+        this.watchdog = setInterval(() => this.enforceTimeout(), checkMs).unref();
         owner.add(this);
         this.removeAbortListener = onAbort(options.signal, () => void this.close());
     }
@@ -279,9 +284,9 @@ export class Consumer implements AsyncIterable<Delivery> {
      * @internal
      */
     async unlessAwaitedByHandler(closing: Promise<void>): Promise<void> {
-        if (this.runningHandlers > 0 && this.marker.isOnStack) {
+        if (this.calls.size > 0 && this.marker.isOnStack) {
             await waitAtMost(SELF_CLOSE_GRACE_MS, closing);
-            if (this.runningHandlers > 0) return;
+            if (this.calls.size > 0) return;
         }
         await closing;
     }
@@ -299,6 +304,29 @@ export class Consumer implements AsyncIterable<Delivery> {
         if (!this.isClosing) addWorker(this.worker);
         this.dispatch();
         return this.finish();
+    }
+
+    private fail(error: WeftError): void {
+        this.failure ??= error;
+        void this.close();
+    }
+
+    /** Nacks the deliveries that have timed out, and replaces the handlers that have not reacted to that. */
+    private enforceTimeout(): void {
+        const startedBefore = performance.now() - this.timeoutMs;
+        for (const batch of this.calls) {
+            const isOverdue = (batch[0].startedAt ?? 0) < startedBefore - CANCELLATION_GRACE_MS;
+            if (!isOverdue || !batch.some((delivery) => delivery.state === "stale")) continue;
+            this.connection.warn(`the handler of ${batch[0].position} has not returned, so another takes its place`);
+            this.calls.delete(batch);
+            if (++this.hungCalls > this.concurrency + EXTRA_HUNG_MAX) {
+                const message = `${this.hungCalls} handlers have not returned after their timeout; restart the process`;
+                this.fail(new WeftError("DEADLINE", message));
+            }
+        }
+        const reason = `the handler timed out after ${this.timeoutMs} ms`;
+        for (const subscription of this.subscriptions) subscription.timeOut(startedBefore, reason);
+        this.dispatch();
     }
 
     /** Leaves the group, and joins it again when the consumer is not paused. */
@@ -320,12 +348,13 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.dispatch();
         await waitAtMost(timeoutMs, this.becameIdle.promise);
         if (isDefaultTimeout && isSigtermReceived()) {
-            await waitAtMost(Math.min(this.settings.extendMsMax, TIMEOUT_MS_MAX), this.becameIdle.promise);
+            await waitAtMost(Math.min(this.timeoutMs, TIMEOUT_MS_MAX), this.becameIdle.promise);
         }
-        if (this.runningHandlers > 0 || this.iterated?.state === "held") this.warnOfInterruptedJobs();
+        if (this.calls.size > 0 || this.iterated?.state === "held") this.warnOfInterruptedJobs();
         await Promise.all(this.subscriptions.map((subscription) => subscription.close()));
         for (const { opened } of this.subscriptions) opened.reject(this.failure ?? closedError("consumer"));
         clearTimeout(this.adjustTimer);
+        clearInterval(this.watchdog);
         removeWorker(this.worker);
         this.owner.delete(this);
         this.closed.resolve();
@@ -375,7 +404,7 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     /** Returns how many deliveries the idle handlers can take. */
     private idleSlots(): number {
-        return (this.runner?.maxEvents ?? 0) * (this.concurrency - this.runningHandlers);
+        return (this.runner?.maxEvents ?? 0) * (this.concurrency - this.calls.size);
     }
 
     /** Returns how many deliveries the application can start now. */
@@ -422,7 +451,7 @@ export class Consumer implements AsyncIterable<Delivery> {
     /** Reacts to a change in what the application has or wants. */
     private checkIdle(): void {
         this.scheduleAdjust();
-        if (this.runningHandlers > 0) return;
+        if (this.calls.size > 0) return;
         if (this.becameIdle) {
             if (this.iterated?.state !== "held") this.becameIdle.resolve();
         } else if (this.isPaused && !this.subscriptions.some((subscription) => subscription.hasStartedDelivery)) {
@@ -475,7 +504,7 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     private dispatch(): void {
         const { runner } = this;
-        for (let batch; runner && this.runningHandlers < this.concurrency && (batch = this.takeBatch(runner));) {
+        for (let batch; runner && this.calls.size < this.concurrency && (batch = this.takeBatch(runner));) {
             void this.handle(runner, batch);
         }
         for (let delivery; this.readers.length > 0 && (delivery = this.take());) {
@@ -487,7 +516,7 @@ export class Consumer implements AsyncIterable<Delivery> {
     }
 
     private readonly handle = this.marker.mark(async (runner: Runner, batch: Batch): Promise<void> => {
-        this.runningHandlers++;
+        this.calls.add(batch);
         for (const delivery of batch) this.inbox.running.add(delivery);
         const { topic, startedAt = 0 } = batch[0];
         let errorType: string | undefined;
@@ -501,7 +530,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         }
         this.connection.settings.metrics?.onProcessed(topic, this.settings.group, startedAt, errorType);
         for (const delivery of batch) this.inbox.onHandlerReturned(delivery);
-        this.runningHandlers--;
+        if (!this.calls.delete(batch)) this.hungCalls--;
         this.prefetch.onFinished(batch.length, performance.now() - startedAt, this.concurrency);
         this.dispatch();
     });
@@ -530,9 +559,9 @@ export class Consumer implements AsyncIterable<Delivery> {
     private nackAll(batch: Batch, error: unknown): void {
         for (const delivery of batch) delivery.nack({ reason: describeFailure(error) });
         if (batch.every((delivery) => delivery.state === "stale")) return;
-        const { topic, partition, offset, attempt } = batch[0];
+        const { position, attempt } = batch[0];
         const others = batch.length > 1 ? ` and ${batch.length - 1} more` : "";
-        const events = `${topic}/${partition}/${offset}${others}, attempt ${attempt}`;
+        const events = `${position}${others}, attempt ${attempt}`;
         this.connection.warn(`the handler failed on ${events}: ${describeThrown(error)}`);
     }
 }
@@ -546,6 +575,5 @@ function subscriptionSettings(options: ConsumeOptions, concurrency: number): Sub
         prefetch: Math.max(concurrency, checkInteger("prefetch", options.prefetch ?? 256, 1, PREFETCH_MAX)),
         ackDeadlineMs: checkInteger("ackDeadlineMs", options.ackDeadlineMs ?? 0, 0),
         filter: options.filter ?? "",
-        extendMsMax: checkInteger("extendMsMax", options.extendMsMax ?? 3_600_000, 0),
     };
 }

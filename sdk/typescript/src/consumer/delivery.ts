@@ -38,7 +38,7 @@ export interface AckContent {
 export interface Delivery extends StoredEvent {
     /** The delivery count, starting at 1. */
     readonly attempt: number;
-    /** Aborted when the delivery becomes stale, as when a node crashes. The event is redelivered, so stop working. */
+    /** Aborted when the delivery becomes stale, as after a node's crash or the timeout. Stop working then. */
     readonly signal: AbortSignal;
     /**
      * Acks without waiting. `result`, at most 4 KiB, goes to a publisher that waits with `handled`. Throws
@@ -98,6 +98,10 @@ export class HeldDelivery extends StoredEvent implements Delivery {
             else if (field === 6) this.dispatch = reader.varint();
             else reader.skip(tag);
         }
+    }
+
+    get position(): string {
+        return `${this.topic}/${this.partition}/${this.offset}`;
     }
 
     /** Whether a nack for another event's fault could dead-letter this one, or repeat without end. */

@@ -37,7 +37,6 @@ export interface SubscriptionSettings {
     prefetch: number;
     ackDeadlineMs: number;
     filter: string;
-    extendMsMax: number;
     /** The settings to apply to an existing group before joining it. */
     groupUpdate: Pick<pb.GroupSettings, "filter" | "ackDeadlineMs"> | undefined;
 }
@@ -120,6 +119,16 @@ export class Subscription implements DeliverySource {
     release(deliveries: HeldDelivery[]): void {
         for (const ranges of toRangeLists(deliveries)) this.send({ case: "nack", value: { ranges, release: true } });
         for (const delivery of deliveries) this.discard(delivery);
+    }
+
+    /** Nacks the deliveries that the application got before a time, and makes them stale. */
+    timeOut(startedBefore: number, reason: string): void {
+        for (const delivery of this.held()) {
+            if (delivery.state !== "held" || (delivery.startedAt ?? Infinity) >= startedBefore) continue;
+            this.connection.warn(`${reason} on ${delivery.position}`);
+            this.sendNack({ range: rangeOf(delivery), reason });
+            this.discard(delivery);
+        }
     }
 
     /** Returns the subscription that continues this closed one. */
@@ -358,12 +367,7 @@ export class Subscription implements DeliverySource {
     }
 
     private extend(): void {
-        const oldestAllowed = performance.now() - this.settings.extendMsMax;
-        for (const delivery of this.held()) {
-            if ((delivery.startedAt ?? Infinity) < oldestAllowed) this.discard(delivery);
-        }
         for (const ranges of toRangeLists(this.held())) this.send({ case: "extend", value: { ranges } });
-        this.sink.onChanged();
     }
 
     private started(): HeldDelivery[] {

@@ -330,8 +330,8 @@ public final class Driver {
         client
             .consumer(command.texts("topics"), command.text("group"))
             .concurrency(Math.max(1, command.integer("concurrency")));
-    if (command.has("hold_max_ms")) {
-      builder.maxExtension(command.millis("hold_max_ms"));
+    if (command.has("handler_timeout_ms")) {
+      builder.handlerTimeout(command.millis("handler_timeout_ms"));
     }
     if (command.flag("prioritize")) {
       builder.prioritize();

@@ -18,7 +18,7 @@ from .._errors import closed
 from .._events import StoredEvent
 from .._outputs import Output, check_outputs
 from .._producer import CLOSE_TIMEOUT_S, close_timeout
-from .._tasks import within
+from .._tasks import run_in_thread, spawn, within
 from ._loop_thread import LoopThread
 
 STALE_POLL_INTERVAL_S = 0.02
@@ -123,31 +123,45 @@ class _HandlerThreads:
         self._handler = handler
         # gevent replaces this class, possibly after this module has been imported.
         self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
-        self.threads = {threading.Thread(target=self._work, name="weft-handler", daemon=True) for _ in range(size)}
-        for worker in self.threads:
-            worker.start()
+        self._running_count = 0
+        self.threads: set[threading.Thread] = set()
+        for _ in range(size):
+            self._add_thread().start()
 
     async def handle(self, work: _delivery.Delivery | list[_delivery.Delivery]) -> object:
         wrap = partial(Delivery, self._thread)
         argument = list(map(wrap, work)) if isinstance(work, list) else wrap(work)
         outcome: asyncio.Future[object] = asyncio.get_running_loop().create_future()
         self._jobs.put((contextvars.copy_context(), argument, outcome))
+        self._running_count += 1
+        if self._running_count > len(self.threads):
+            # A hung handler has kept its thread.
+            spawn(run_in_thread(self._add_thread().start))
         try:
             return await asyncio.shield(outcome)
         except asyncio.CancelledError:
-            # The thread still runs, so its key and its place in the pool stay occupied.
+            # The thread still runs, so its key stays blocked.
             with suppress(Exception):
                 if await outcome is None:
                     _keep_late_acks(argument if isinstance(argument, list) else [argument])
             raise
+        finally:
+            self._running_count -= 1
 
     def stop(self) -> None:
-        for _ in self.threads:
+        for _ in range(len(self.threads)):
             self._jobs.put(None)
+
+    def _add_thread(self) -> threading.Thread:
+        thread = threading.Thread(target=self._work, name="weft-handler", daemon=True)
+        self.threads.add(thread)
+        return thread
 
     def _work(self) -> None:
         while job := self._jobs.get():
             context, argument, outcome = job
+            for delivery in argument if isinstance(argument, list) else [argument]:
+                delivery._inner._thread_id = threading.get_ident()
             try:
                 self._thread.post(partial(_complete, outcome, context.run(self._handler, argument), None))
             except BaseException as error:  # noqa: BLE001

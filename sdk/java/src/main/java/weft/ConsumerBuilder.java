@@ -24,7 +24,7 @@ public final class ConsumerBuilder {
   private List<String> priorities = List.of();
   private int concurrency = 1;
   private int prefetch = 256;
-  private int holdMsMax = 3_600_000;
+  private int handlerTimeoutMs = 3_600_000;
   private int batchEventsMax = 100;
   private int batchWaitMs = 100;
   private int timeoutMs;
@@ -90,12 +90,18 @@ public final class ConsumerBuilder {
   }
 
   /**
-   * Sets how long the application may hold a delivery before it becomes stale. Time in the prefetch
-   * queue does not count. Defaults to 1 h.
+   * Sets how long the application may hold a delivery. It is then nacked, and its handler is
+   * interrupted. A handler that does not return is replaced, and the consumer fails with {@code
+   * DEADLINE} if too many accumulate. Time in the prefetch queue does not count. Defaults to 1 h.
    */
-  public ConsumerBuilder maxExtension(Duration duration) {
-    holdMsMax = Errors.millis("maxExtension", duration, 1, Integer.MAX_VALUE);
+  public ConsumerBuilder handlerTimeout(Duration timeout) {
+    handlerTimeoutMs = Errors.millis("handlerTimeout", timeout, 1, Integer.MAX_VALUE);
     return this;
+  }
+
+  /** Another name for {@link #handlerTimeout}. */
+  public ConsumerBuilder maxExtension(Duration duration) {
+    return handlerTimeout(duration);
   }
 
   /** If this consumer creates the group, sets its ack deadline. Defaults to 30 s. */
@@ -245,8 +251,7 @@ public final class ConsumerBuilder {
         topics.stream().map(topic -> open.setTopic(topic).build()).toList();
     Prefetch window = new Prefetch(open.getPrefetch(), handlers, limits.eventsMax(), priorities);
     window.waitNanosMax = waitNanosMax;
-    GroupConsumer consumer =
-        new GroupConsumer(client, requests, window, TimeUnit.MILLISECONDS.toNanos(holdMsMax));
+    GroupConsumer consumer = new GroupConsumer(client, requests, window, handlerTimeoutMs);
     client.track(client.consumers, consumer).join(timeoutMs);
     return consumer;
   }

@@ -6,9 +6,11 @@ import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.Deque;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
@@ -40,6 +42,9 @@ final class DeliveryTable implements ReceivedEvent.Settler {
   static final class HandlerCall {
     final List<ReceivedEvent> deliveries = new ArrayList<>(1);
     private int held;
+
+    /** Whether another worker has taken the place of this call's. */
+    boolean isHung;
   }
 
   /** What must not be handled twice at once: a key or, without one, an offset. */
@@ -68,6 +73,9 @@ final class DeliveryTable implements ReceivedEvent.Settler {
 
   /** Counts the stale deliveries whose handlers still run. Each blocks its key. */
   private final Map<OrderingKey, Integer> cancelled = new HashMap<>();
+
+  /** The calls of those handlers. */
+  private final Set<HandlerCall> cancelledCalls = new HashSet<>();
 
   private List<Outcome> outcomes = new ArrayList<>();
   private boolean isSendScheduled;
@@ -237,15 +245,40 @@ final class DeliveryTable implements ReceivedEvent.Settler {
     return Math.max(askers, isStarved || taken == 0 ? 1 : 0);
   }
 
-  /**
-   * Makes the deliveries that the application has held for too long stale, and returns the others.
-   */
-  synchronized List<ReceivedEvent> extendable(GroupStream stream, long holdNanosMax) {
-    long nowNanos = System.nanoTime();
-    invalidate(
-        held(delivery ->
-            delivery.state == State.TAKEN && nowNanos - delivery.takenNanos > holdNanosMax));
+  synchronized List<ReceivedEvent> extendable(GroupStream stream) {
     return held(delivery -> delivery.stream == stream);
+  }
+
+  synchronized List<ReceivedEvent> heldLongerThan(long limitNanos) {
+    long nowNanos = System.nanoTime();
+    return held(it -> it.state == State.TAKEN && nowNanos - it.takenNanos > limitNanos);
+  }
+
+  /** Settles a delivery in the application's place, and makes it stale. A null nack is an ack. */
+  synchronized void revoke(ReceivedEvent delivery, NackFrame nack) {
+    if (delivery.state == State.WAITING || delivery.state == State.TAKEN) {
+      outcomes.add(new Outcome(delivery, ByteString.EMPTY, List.of(), nack));
+      invalidate(List.of(delivery));
+    }
+  }
+
+  /** Frees the places of cancelled calls that exceed a duration. Returns their first deliveries. */
+  synchronized List<ReceivedEvent> replaceHung(long limitNanos) {
+    List<ReceivedEvent> hung = new ArrayList<>();
+    for (HandlerCall call : cancelledCalls) {
+      if (!call.isHung && System.nanoTime() - call.deliveries.getFirst().takenNanos > limitNanos) {
+        call.isHung = true;
+        runningHandlers--;
+        releaseWorker();
+        sendSoon();
+        hung.add(call.deliveries.getFirst());
+      }
+    }
+    return hung;
+  }
+
+  synchronized int hungCount() {
+    return (int) cancelledCalls.stream().filter(call -> call.isHung).count();
   }
 
   /** Removes and returns the deliveries that the application has not seen. */
@@ -302,6 +335,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
     remove(delivery, State.STALE);
     if (delivery.call != null) {
       cancelled.merge(OrderingKey.of(delivery), 1, Integer::sum);
+      cancelledCalls.add(delivery.call);
       if (delivery.call.held == 0) {
         delivery.thread.interrupt();
       }
@@ -431,7 +465,10 @@ final class DeliveryTable implements ReceivedEvent.Settler {
 
   /** Settles the deliveries of a handler that has returned, unless they are settled or stale. */
   synchronized void finishHandler(HandlerCall call, NackFrame failure) {
-    runningHandlers--;
+    cancelledCalls.remove(call);
+    if (!call.isHung) {
+      runningHandlers--;
+    }
     long elapsedNanos = System.nanoTime() - call.deliveries.getFirst().takenNanos;
     prefetch.onFinished(call.deliveries.size(), elapsedNanos);
     sendSoon();

@@ -23,7 +23,7 @@ import weft.v1.SubscribeOpen;
  *
  * <p>It reconnects after failures, and waits for a rejected certificate or token file to be
  * corrected. It ends only when it is closed, its topic or group is deleted, permission is denied, a
- * token that is a fixed string is rejected, or its executor rejects a task.
+ * token that is a fixed string is rejected, its executor rejects a task, or too many handlers hang.
  *
  * <p>At SIGTERM it starts no more handlers, and the JVM exits when the running ones have finished.
  */
@@ -40,19 +40,19 @@ public final class GroupConsumer implements AutoCloseable {
   private final EventLoop loop;
   private final DeliveryTable table;
   private final List<GroupStream> streams;
+  private final HandlerTimeout handlerTimeout;
   private final AtomicBoolean isClosing = new AtomicBoolean();
   private final CompletableFuture<Void> closed = new CompletableFuture<>();
   private volatile WeftException failure;
 
   GroupConsumer(
-      WeftClient client, List<SubscribeOpen> requests, Prefetch prefetch, long holdNanosMax) {
+      WeftClient client, List<SubscribeOpen> requests, Prefetch prefetch, int handlerTimeoutMs) {
     this.client = client;
     loop = client.connections.loop;
     table = new DeliveryTable(loop, prefetch, this::suspendStreams, this::adjustStreams);
     streams =
-        requests.stream()
-            .map(open -> new GroupStream(client.connections, table, open, holdNanosMax))
-            .toList();
+        requests.stream().map(open -> new GroupStream(client.connections, table, open)).toList();
+    handlerTimeout = new HandlerTimeout(table, handlerTimeoutMs, prefetch.handlers, this::fail);
   }
 
   /** Returns a future that completes when the consumer is closed, or fails with its error. */
@@ -175,6 +175,8 @@ public final class GroupConsumer implements AutoCloseable {
 
   void join(int timeoutMs) {
     SigtermHook.add(this);
+    Future<?> checks = handlerTimeout.start(loop);
+    closed.thenRun(() -> checks.cancel(false));
     for (GroupStream stream : streams) {
       stream.ended.whenComplete((_, error) -> fail(error));
       loop.execute(stream::start);
@@ -299,6 +301,7 @@ public final class GroupConsumer implements AutoCloseable {
 
   private void work(BatchHandler handler, BatchLimits limits) {
     long startNanos = System.nanoTime();
+    boolean isReplaced = false;
     CURRENT.set(this);
     try {
       do {
@@ -307,10 +310,13 @@ public final class GroupConsumer implements AutoCloseable {
           return;
         }
         handle(handler, call);
-      } while (System.nanoTime() - startNanos < WORKER_TURN_NANOS);
+        isReplaced = call.isHung;
+      } while (!isReplaced && System.nanoTime() - startNanos < WORKER_TURN_NANOS);
     } finally {
       CURRENT.remove();
-      table.releaseWorker();
+      if (!isReplaced) {
+        table.releaseWorker();
+      }
     }
   }
 

@@ -71,7 +71,6 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   private final Set<Integer> claimedPartitions = new HashSet<>();
 
   private final SubscribeOpen open;
-  private final long holdNanosMax;
   private final Map<Long, PendingAck> unconfirmed = new LinkedHashMap<>();
   private final OutputAcks outputAcks = new OutputAcks(this::confirm, this::nackRejected);
   private long nextRequestId = 1;
@@ -89,12 +88,10 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   /** Set while a rejection holds back the acks with outputs. */
   private Future<?> outputRetryTimer;
 
-  GroupStream(
-      ConnectionManager connections, DeliveryTable table, SubscribeOpen open, long holdNanosMax) {
+  GroupStream(ConnectionManager connections, DeliveryTable table, SubscribeOpen open) {
     super(connections, EventsGrpc.getSubscribeMethod(), StreamMonitor.SUBSCRIBE_KEEP_ALIVE);
     this.table = table;
     this.open = open.toBuilder().setHeartbeatMs(StreamMonitor.HEARTBEAT_MS).build();
-    this.holdNanosMax = holdNanosMax;
     metrics = Metrics.forTopic(open.getTopic(), open.getGroup());
   }
 
@@ -242,12 +239,11 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
 
   private void scheduleExtensions(int ackDeadlineMs) {
     EventLoop.cancel(extendTimer);
-    long intervalMs = Math.min(ackDeadlineMs / 3, TimeUnit.NANOSECONDS.toMillis(holdNanosMax) / 4);
-    extendTimer = loop.every(Math.max(1, intervalMs), this::extend);
+    extendTimer = loop.every(Math.max(1, ackDeadlineMs / 3), this::extend);
   }
 
   private void extend() {
-    List<ReceivedEvent> held = table.extendable(this, holdNanosMax);
+    List<ReceivedEvent> held = table.extendable(this);
     if (isWritable && !held.isEmpty()) {
       ExtendFrame.Builder frame = ExtendFrame.newBuilder().addAllRanges(OffsetRanges.of(held));
       send(SubscribeRequest.newBuilder().setExtend(frame).build());

@@ -11,6 +11,7 @@ import static weft.ScriptedNode.take;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
@@ -133,6 +134,42 @@ public class SubscriberTest {
     assertTrue(nack.getReason().matches(reason), nack.getReason());
     assertEquals(range(1, 0, 0), nack.getRangesList());
     assertEquals(range(1, 1, 1), confirmAck().getRangesList());
+  }
+
+  @Test
+  public void aHungHandlerIsNackedAndReplacedAndItsEventWaitsForIt() {
+    CompletableFuture<Void> mayReturn = new CompletableFuture<>();
+    DeliveryHandler handler =
+        delivery -> {
+          steps.add("offset " + delivery.offset());
+          if (delivery.offset() == 0) {
+            mayReturn.join();
+          }
+        };
+    open(() -> consumer().handlerTimeout(Duration.ofMillis(500)).start(handler));
+    deliver(1, "");
+    assertEquals("offset 0", take(steps));
+    String reason = stream.next().getNack().getReason();
+    assertTrue(reason.contains("timed out after 500 ms (SubscriberTest.java:"), reason);
+
+    deliver(1, "", "");
+    assertEquals("offset 1", take(steps));
+    assertEquals(range(1, 1, 1), confirmAck().getRangesList());
+    mayReturn.complete(null);
+    assertEquals("offset 0", take(steps));
+    assertEquals(range(1, 0, 0), confirmAck().getRangesList());
+  }
+
+  @Test
+  public void tooManyHungHandlersEndTheConsumer() {
+    CompletableFuture<Void> mayReturn = new CompletableFuture<>();
+    ConsumerBuilder builder = consumer().concurrency(17).handlerTimeout(Duration.ofMillis(1));
+    GroupConsumer consumer = open(() -> builder.start(_ -> mayReturn.join()));
+    stream.endAfterHalfClose();
+    deliver(1, Collections.nCopies(34, "").toArray(String[]::new));
+    assertEquals(Code.DEADLINE, failure(consumer.completion()).code());
+    mayReturn.complete(null);
+    stream = null;
   }
 
   @Test
@@ -346,9 +383,9 @@ public class SubscriberTest {
   }
 
   @Test
-  public void theExtensionLimitCountsFromWhenTheApplicationGetsADelivery() throws Exception {
+  public void theTimeoutCountsFromWhenTheApplicationGetsADelivery() throws Exception {
     GroupStream group =
-        new GroupStream(client.connections, null, SubscribeOpen.getDefaultInstance(), 0);
+        new GroupStream(client.connections, null, SubscribeOpen.getDefaultInstance());
     Prefetch prefetch = new Prefetch(2, 0, 1, List.of());
     DeliveryTable table = new DeliveryTable(client.connections.loop, prefetch, () -> {}, () -> {});
     long hourNanos = Duration.ofHours(1).toNanos();
@@ -361,9 +398,9 @@ public class SubscriberTest {
     }
     table.add(old);
     table.take(0);
-    assertEquals(2, table.extendable(group, hourNanos).size());
+    assertEquals(List.of(), table.heldLongerThan(hourNanos));
 
-    assertEquals(List.of(old.get(1)), table.extendable(group, -1));
+    assertEquals(List.of(old.get(0)), table.heldLongerThan(-1));
   }
 
   @Test

@@ -1,0 +1,93 @@
+"""Handlers that exceed their timeout, and the acks of fast ones."""
+
+import asyncio
+import queue
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+import weft
+import weft.blocking
+from weft import _consumer, _subscription
+from weft._consumer_state import ConsumerState
+from weft.testing import DevCluster
+
+
+def test_a_hung_thread_is_reported_and_replaced(
+    blocking_client: weft.blocking.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    started: queue.SimpleQueue[tuple[str, int]] = queue.SimpleQueue()
+    may_return = threading.Event()
+
+    def convert(job: weft.blocking.Delivery) -> None:
+        started.put((job.text, job.attempt))
+        if job.text == "hangs":
+            may_return.wait(120)
+
+    blocking_client.create_topic("hung", partitions=1)
+    blocking_client.create_group("hung", "work", backoff=0.01)
+    blocking_client.publish("hung", "hangs")
+    with ThreadPoolExecutor() as threads, blocking_client.consume("hung", "work", timeout=0.5) as consumer:
+        threads.submit(consumer.run, convert)
+        assert started.get(timeout=60) == ("hangs", 1)
+        for _ in range(3):
+            blocking_client.publish("hung", "quick", ack="handled")
+            assert started.get(timeout=60)[0] == "quick"
+        may_return.set()
+        assert started.get(timeout=60) == ("hangs", 2)
+    assert "timed out after 0.5 s on hung/0/0\nStack" in caplog.text
+    assert "may_return.wait(120)" in caplog.text
+
+
+async def test_the_reason_of_a_timeout_has_the_handlers_location(cluster: DevCluster) -> None:
+    async def fetch(job: weft.Delivery) -> None:
+        await asyncio.sleep(120)
+
+    async with weft.connect(cluster.servers, **cluster.options) as client:
+        await client.create_topic("slow", partitions=1)
+        await client.create_group("slow", "work", max_deliveries=1)
+        async with client.consume("slow", "work", timeout=0.1) as consumer:
+            running = asyncio.create_task(consumer.run(fetch))
+            await client.publish("slow", "", ack="handled")
+        await running
+        parked = await client.observe("slow.work.parked", start="earliest").receive(60)
+    line = fetch.__code__.co_firstlineno + 1
+    assert parked.headers["weft-reason"] == f"the handler timed out after 0.1 s (test_timeouts.py:{line} in fetch)"
+
+
+def test_too_many_hung_threads_end_the_consumer(
+    blocking_client: weft.blocking.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_consumer, "CANCELLATION_GRACE_S", 0.0)
+    may_return = threading.Event()
+    blocking_client.create_topic("all-hung", partitions=1)
+    for _ in range(30):
+        blocking_client.send("all-hung", "")
+    with pytest.raises(weft.WeftError, match=r"DEADLINE: \d+ handlers have not returned"):
+        blocking_client.consume("all-hung", "work", concurrency=4, timeout=0.05).run(lambda _: may_return.wait(120))
+    may_return.set()
+
+
+def test_the_acks_of_a_blocking_handler_share_frames(
+    blocking_client: weft.blocking.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ack_frames = []
+    take_frames = ConsumerState.take_frames
+
+    def record_frames(state: ConsumerState) -> list[Any]:
+        frames = take_frames(state)
+        ack_frames.extend(frame for frame in frames if frame.HasField("ack"))
+        return frames
+
+    monkeypatch.setattr(ConsumerState, "take_frames", record_frames)
+    # With this, the result does not depend on the machine's speed.
+    monkeypatch.setattr(_subscription, "ACK_INTERVAL_S", 60.0)
+    blocking_client.create_topic("fast", partitions=1)
+    for _ in range(1000):
+        blocking_client.send("fast", "")
+    blocking_client.flush()
+    consumer = blocking_client.consume("fast", "work")
+    consumer.run(lambda job: job.offset == 999 and consumer.close())
+    assert 0 < len(ack_frames) < 500
