@@ -21,7 +21,7 @@ SubscribeStream = Stream[events_pb2.SubscribeResponse]
 # How long a node keeps the deliveries of a consumer that has no stream.
 CLAIM_TIMEOUT_S = 10.0
 # The time between writes of acks, while the application has enough other deliveries to work on.
-ACK_INTERVAL_S = 0.005
+ACK_INTERVAL_S = 0.025
 
 
 class ConsumerContext(NamedTuple):
