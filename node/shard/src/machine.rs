@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::message;
 use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, ShardId};
-use weft_cluster_events::shard::{AppendResult, Outcome, State};
+use weft_cluster_events::shard::{AppendResult, Outcome, State, order_for_checkpoint};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
     GroupStat, PartitionStat, SegmentFile, ShardEntry, ShardState, SnapshotManifest, StoredMembership,
@@ -303,7 +303,7 @@ pub(super) struct Checkpoints(pub(super) Arc<ShardReplica>);
 
 impl Checkpointed for Checkpoints {
     fn freeze(&self, force: bool) -> Option<FrozenReplica> {
-        let (at, state, extents) = {
+        let (at, mut state, extents) = {
             let state = self.0.state();
             let applied = state.shard.applied()?;
             if state.installing || state.frozen == Some(applied) && !force {
@@ -311,6 +311,7 @@ impl Checkpointed for Checkpoints {
             }
             (applied, state.shard.to_proto(), self.0.segments.extents())
         };
+        order_for_checkpoint(&mut state);
         Some(FrozenReplica { at, state: state.encode_to_vec().into(), extents })
     }
 

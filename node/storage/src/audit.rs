@@ -78,8 +78,10 @@ impl AuditQueue {
                 None => {
                     ReceivedFiles::expire(&group);
                     self.segments = group.files.live().iter().map(Arc::downgrade).collect();
-                    check_state(inner, &group, |it| {
-                        inner.files.check(&meta::meta_path(&group.files.dir, it.number), 1)
+                    check_state(inner, &group, |checkpoint| {
+                        checkpoint.files().try_for_each(|file| {
+                            inner.files.check(&meta::meta_path(&group.files.dir, file.number), file.state_bytes.max(1))
+                        })
                     });
                 }
             }

@@ -16,6 +16,7 @@ use weft_cluster_base::ids::LogPosition;
 use super::group::{Entry, StoredReplica};
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef};
 use super::segment::Segment;
+use super::state_parts::{self, SPLIT_BYTES_MIN};
 use super::{Checkpointed, FrozenReplica, Inner, space};
 
 /// The maximum number of concurrent segment syncs. Each is one blocking job.
@@ -50,6 +51,8 @@ struct Capture {
     record: GroupRecord,
     /// The replica's new state, if any, and the replica to notify once that state is durable.
     frozen: Option<(FrozenReplica, Arc<dyn Checkpointed>)>,
+    /// Whether the previous checkpoint's state files and their copies are all in order.
+    is_intact: bool,
 }
 
 /// The checkpoint task. Takes a checkpoint periodically, when the journal has grown enough, or on request.
@@ -139,8 +142,8 @@ fn capture(inner: &Inner) -> Vec<Capture> {
     let capture = |group: Arc<StoredReplica>| {
         limit_reservation(inner, &group);
         let replica = registered.get(&group.id.0).filter(|_| group.is_usable());
-        let force =
-            group.files.is_rewritten() || group.is_state_lost.load(Ordering::Relaxed) || lacks_copy(inner, &group);
+        let is_intact = !group.is_state_lost.load(Ordering::Relaxed) && !lacks_copy(inner, &group);
+        let force = group.files.is_rewritten() || !is_intact;
         let frozen = replica.and_then(|replica| Some((replica.freeze(force)?, Arc::clone(replica))));
         let frozen = frozen.filter(|(frozen, _)| match group.files.write(&frozen.extents) {
             Ok(()) => true,
@@ -148,7 +151,7 @@ fn capture(inner: &Inner) -> Vec<Capture> {
             Err(error) if space::is_full(&error) => false,
             Err(error) => inner.host.abort(&format!("the segments of {} cannot be written: {error}", group.id)),
         });
-        Capture { record: record(&group), group, frozen }
+        Capture { record: record(&group), group, frozen, is_intact }
     };
     groups.into_iter().map(capture).collect()
 }
@@ -159,8 +162,9 @@ fn keeps_copies(inner: &Inner) -> bool {
 }
 
 fn lacks_copy(inner: &Inner, group: &StoredReplica) -> bool {
-    let Some(number) = group.log.lock().checkpoint.as_ref().map(|meta| meta.number) else { return false };
-    keeps_copies(inner) && !inner.disk.exists(&meta::copy_path(&meta::meta_path(&group.files.dir, number)))
+    let Some(checkpoint) = group.log.lock().checkpoint.clone() else { return false };
+    let mut copies = checkpoint.files().map(|file| meta::copy_path(&meta::meta_path(&group.files.dir, file.number)));
+    keeps_copies(inner) && copies.any(|copy| !inner.disk.exists(&copy))
 }
 
 /// Releases the log of a fenced replica once it holds back too much of the journal, which would otherwise grow without limit.
@@ -310,17 +314,16 @@ fn write(
 ) -> io::Result<Vec<(Arc<dyn Checkpointed>, LogPosition)>> {
     let disk = &*inner.disk;
     let mut to_notify = Vec::new();
-    let mut metas: BTreeMap<u64, MetaRef> = BTreeMap::new();
+    let mut metas: BTreeMap<u64, (MetaRef, bool)> = BTreeMap::new();
     let mut referenced = Vec::new();
     let mut records = Vec::new();
-    for Capture { group, record, frozen } in captures {
+    for Capture { group, record, frozen, is_intact } in captures {
         records.push(record);
         let Some((FrozenReplica { at, state, extents }, replica)) = frozen else { continue };
         if group.log.lock().deleted {
             continue;
         }
         group.files.sync_dirs()?;
-        let number = inner.meta_number();
         let new = !disk.exists(&group.files.dir);
         disk.create_dir_all(&group.files.dir)?;
         // These syncs must succeed in this attempt: a retry would see an existing directory and skip them.
@@ -335,10 +338,7 @@ fn write(
             files: extents.records(),
             state: state.into(),
         };
-        metas.insert(group.id.0, meta::write_meta(disk, &group.files.dir, number, &meta)?);
-        if keeps_copies(inner) {
-            meta::write_copy(disk, &meta::meta_path(&group.files.dir, number))?;
-        }
+        metas.insert(group.id.0, (write_state(inner, &group, meta, is_intact)?, is_intact));
         referenced.push((group, extents));
         to_notify.push((replica, at));
     }
@@ -349,7 +349,7 @@ fn write(
     };
     // A group created after the capture has no record here. Recovery finds it in the replayed frames.
     for record in &mut records {
-        if let Some(meta) = metas.get(&record.group) {
+        if let Some((meta, _)) = metas.get(&record.group) {
             record.checkpoint = Some(meta.clone());
         }
     }
@@ -363,14 +363,14 @@ fn write(
         assert_eq!(counts.number + 1, number, "one checkpoint is taken at a time");
         counts.number = number;
     }
-    for (id, meta) in metas {
+    for (id, (meta, was_intact)) in metas {
         let group = groups.iter().find(|group| group.id.0 == id);
         let Some(group) = group else { continue };
-        group.is_state_lost.store(false, Ordering::Relaxed);
-        if let Some(old) = group.log.lock().checkpoint.replace(meta) {
-            let path = meta::meta_path(&group.files.dir, old.number);
-            inner.checkpoints.lock().meta_garbage.push((path, number - 1));
+        // Damage that was found during this checkpoint may be in a file that it has reused.
+        if !was_intact {
+            group.is_state_lost.store(false, Ordering::Relaxed);
         }
+        replace_state(inner, group, meta, number - 1);
     }
     let recycled = inner.journal.slots.recycle(floor_lsn);
     inner.metrics.slots_recycled.inc_by(recycled as u64);
@@ -378,6 +378,35 @@ fn write(
     inner.spare_due.notify_one();
     collect_garbage(inner, number, &groups);
     Ok(to_notify)
+}
+
+/// Writes a group's state file and its copy. Nothing is reused from the previous checkpoint unless `is_intact`.
+fn write_state(inner: &Inner, group: &StoredReplica, meta: Meta, is_intact: bool) -> io::Result<MetaRef> {
+    let disk = &*inner.disk;
+    let dir = &group.files.dir;
+    let number = inner.meta_number();
+    let level = inner.identity.lock().level;
+    let written = if level >= Feature::CheckpointParts.level() && meta.state.len() >= SPLIT_BYTES_MIN {
+        let previous = if is_intact { group.log.lock().checkpoint.clone() } else { None };
+        let secret = inner.identity.lock().secret;
+        let split = state_parts::split(&meta.state, number, previous.as_ref(), &secret);
+        meta::write_split_meta(disk, dir, number, meta, split)?
+    } else {
+        meta::write_meta(disk, dir, number, &meta)?
+    };
+    if keeps_copies(inner) {
+        meta::write_copy(disk, &meta::meta_path(dir, number))?;
+    }
+    Ok(written)
+}
+
+/// Makes `new` a group's checkpoint. No manifest after number `last` needs the state files that it does not.
+pub(super) fn replace_state(inner: &Inner, group: &StoredReplica, new: MetaRef, last: u64) {
+    let needed: Vec<_> = new.files().map(|file| file.number).collect();
+    let Some(old) = group.log.lock().checkpoint.replace(new) else { return };
+    let obsolete = old.files().filter(|file| !needed.contains(&file.number));
+    let obsolete = obsolete.map(|file| (meta::meta_path(&group.files.dir, file.number), last));
+    inner.checkpoints.lock().meta_garbage.extend(obsolete);
 }
 
 fn record(group: &StoredReplica) -> GroupRecord {

@@ -106,6 +106,7 @@ impl Inner {
         let checkpoints = Checkpoints {
             number: opened.manifest_number,
             meta_next: opened.meta_next,
+            meta_garbage: opened.obsolete_states.into_iter().map(|path| (path, opened.manifest_number)).collect(),
             // Count the replayed bytes, because without a checkpoint the next start would replay them again.
             journal_bytes: opened.journal_bytes,
             ..Checkpoints::default()

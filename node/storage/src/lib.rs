@@ -83,6 +83,7 @@ mod space;
 mod split_entry;
 mod staging;
 mod starts;
+mod state_parts;
 #[cfg(test)]
 mod tests;
 mod time_search;

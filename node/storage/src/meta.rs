@@ -2,9 +2,10 @@
 //!
 //! Events are unreachable without the manifest and their group's state file, so these can have an identical copy beside them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use weft_cluster_base::ids::{LogPosition, PartitionId, RaftGroup, ShardId, TopicId};
@@ -12,6 +13,7 @@ use weft_cluster_base::ids::{LogPosition, PartitionId, RaftGroup, ShardId, Topic
 use super::StoredVote;
 use super::envelope::{self, Magic};
 use super::segment::SCAN_BYTES;
+use super::state_parts::{self, SplitState, StateFile, StateLayout, StoredParts};
 use weft_host::{Disk, OpenMode};
 
 const MANIFEST_MAGIC: &Magic = b"WEFTMANI";
@@ -20,6 +22,8 @@ const META_MAGIC: &Magic = b"WEFTMETA";
 const VERSION: u32 = 1;
 /// The version of a state file whose segments have body files. The `bodies` of all its files follow the content of version 1.
 const META_VERSION_WITH_BODIES: u32 = 2;
+/// The version of a state file that holds only parts of the state. Their layout follows the content of version 2.
+const META_VERSION_WITH_PARTS: u32 = 3;
 
 /// The suffix of a copy's name.
 const COPY_SUFFIX: &str = ".copy";
@@ -33,9 +37,17 @@ pub(super) struct MetaRef {
     pub(super) index: u64,
     /// CRC-32C of the whole file.
     pub(super) crc: u32,
+    #[serde(skip)]
+    pub(super) parts: Arc<StoredParts>,
 }
 
 impl MetaRef {
+    /// Returns the state file and its bases.
+    pub(super) fn files(&self) -> impl Iterator<Item = StateFile> {
+        let own = StateFile { number: self.number, crc: self.crc, state_bytes: self.parts.own_bytes };
+        std::iter::once(own).chain(self.parts.bases.iter().copied())
+    }
+
     /// The position that the state reflects.
     pub(super) fn at(&self) -> LogPosition {
         LogPosition { term: self.term, index: self.index }
@@ -91,6 +103,16 @@ pub(super) struct Meta {
     pub(super) index: u64,
     pub(super) files: Vec<FileRecord>,
     pub(super) state: Vec<u8>,
+}
+
+impl Meta {
+    fn bodies(&self) -> Vec<Option<BodiesRecord>> {
+        self.files.iter().map(|file| file.bodies).collect()
+    }
+
+    fn reference(&self, number: u64, file: &[u8], parts: StoredParts) -> MetaRef {
+        MetaRef { number, term: self.term, index: self.index, crc: crc32c::crc32c(file), parts: Arc::new(parts) }
+    }
 }
 
 /// A group in MANIFEST.
@@ -225,37 +247,81 @@ fn read_either<T>(path: &Path, read: impl Fn(&Path) -> io::Result<T>) -> io::Res
     Ok(content)
 }
 
-/// Writes a group's state file; durable on return.
+/// Writes a group's state file with the whole state; durable on return.
 pub(super) fn write_meta(disk: &dyn Disk, group_dir: &Path, number: u64, meta: &Meta) -> io::Result<MetaRef> {
-    let bodies: Vec<_> = meta.files.iter().map(|file| file.bodies).collect();
+    let bodies = meta.bodies();
     let bytes = match bodies.iter().any(Option::is_some) {
         true => envelope::seal(META_MAGIC, META_VERSION_WITH_BODIES, &(meta, bodies))?,
         false => envelope::seal(META_MAGIC, VERSION, meta)?,
     };
     envelope::replace(disk, &meta_path(group_dir, number), &bytes)?;
-    Ok(MetaRef { number, term: meta.term, index: meta.index, crc: crc32c::crc32c(&bytes) })
+    let parts = StoredParts { own_bytes: meta.state.len() as u64, ..StoredParts::default() };
+    Ok(meta.reference(number, &bytes, parts))
 }
 
-/// Reads and verifies the state file that `which` refers to.
-pub(super) fn read_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> io::Result<Meta> {
-    read_either(&meta_path(group_dir, which.number), |path| {
+/// Writes a group's state file with the new parts of `split` in place of `meta.state`; durable on return.
+pub(super) fn write_split_meta(
+    disk: &dyn Disk,
+    group_dir: &Path,
+    number: u64,
+    meta: Meta,
+    split: SplitState,
+) -> io::Result<MetaRef> {
+    let SplitState { new_parts, layout, index } = split;
+    let meta = Meta { state: new_parts, ..meta };
+    let bytes = envelope::seal(META_MAGIC, META_VERSION_WITH_PARTS, &(&meta, meta.bodies(), &layout))?;
+    envelope::replace(disk, &meta_path(group_dir, number), &bytes)?;
+    let parts = StoredParts { bases: layout.bases, own_bytes: meta.state.len() as u64, index };
+    Ok(meta.reference(number, &bytes, parts))
+}
+
+/// Reads and verifies the state file that `which` refers to, with the whole state, and records its bases in `which`.
+pub(super) fn read_meta(disk: &dyn Disk, group_dir: &Path, which: &mut MetaRef) -> io::Result<Meta> {
+    let (meta, layout) = read_state_file(disk, group_dir, which.number, which.crc)?;
+    let Some(layout) = layout else { return Ok(meta) };
+    let own_bytes = meta.state.len() as u64;
+    which.parts = Arc::new(StoredParts { bases: layout.bases.clone(), own_bytes, ..StoredParts::default() });
+
+    let mut files = BTreeMap::from([(which.number, meta.state)]);
+    for base in &layout.bases {
+        files.insert(base.number, read_state_file(disk, group_dir, base.number, base.crc)?.0.state);
+    }
+    let Some(state) = state_parts::join(&layout, &files) else {
+        let path = meta_path(group_dir, which.number);
+        return Err(envelope::invalid(format!("{} is corrupt: its parts do not match", path.display())));
+    };
+    Ok(Meta { state, ..meta })
+}
+
+fn read_state_file(
+    disk: &dyn Disk,
+    group_dir: &Path,
+    number: u64,
+    crc: u32,
+) -> io::Result<(Meta, Option<StateLayout>)> {
+    read_either(&meta_path(group_dir, number), |path| {
         let bytes = envelope::read_file(disk, path)?;
-        if crc32c::crc32c(&bytes) != which.crc {
+        if crc32c::crc32c(&bytes) != crc {
             return Err(envelope::invalid(format!("{} is corrupt: its CRC does not match", path.display())));
         }
         decode_meta(path, &bytes)
     })
 }
 
-/// Verifies the state file that `which` refers to, and its copy if there is one, without holding them in memory.
+/// Verifies the state files that `which` needs, and the copies that they have, without holding them in memory.
 pub(super) fn verify_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> io::Result<()> {
-    let path = meta_path(group_dir, which.number);
-    let copy = copy_path(&path);
-    verify_file(disk, &path, which)?;
-    if disk.exists(&copy) { verify_file(disk, &copy, which) } else { Ok(()) }
+    for file in which.files() {
+        let path = meta_path(group_dir, file.number);
+        let copy = copy_path(&path);
+        verify_file(disk, &path, file)?;
+        if disk.exists(&copy) {
+            verify_file(disk, &copy, file)?;
+        }
+    }
+    Ok(())
 }
 
-fn verify_file(disk: &dyn Disk, path: &Path, which: &MetaRef) -> io::Result<()> {
+fn verify_file(disk: &dyn Disk, path: &Path, which: StateFile) -> io::Result<()> {
     let file = disk.open(path, OpenMode::Read)?;
     let bytes = file.len()?;
     let mut crc = 0;
@@ -268,24 +334,30 @@ fn verify_file(disk: &dyn Disk, path: &Path, which: &MetaRef) -> io::Result<()> 
     Ok(())
 }
 
-/// Returns the intact state file with the latest position in a replica's directory.
+/// Returns the intact state file with the latest position in a replica's directory. Its state may be incomplete.
 pub(super) fn read_newest_meta(disk: &dyn Disk, group_dir: &Path) -> Option<Meta> {
     let metas = disk.list(group_dir).ok()?.into_iter().filter_map(|name| {
         let number = meta_number(&name)?;
         let path = group_dir.join(name);
-        Some((number, decode_meta(&path, &envelope::read_file(disk, &path).ok()?).ok()?))
+        Some((number, decode_meta(&path, &envelope::read_file(disk, &path).ok()?).ok()?.0))
     });
     metas.max_by_key(|(number, meta)| (meta.index, *number)).map(|(_, meta)| meta)
 }
 
-fn decode_meta(path: &Path, bytes: &[u8]) -> io::Result<Meta> {
-    if envelope::version(META_MAGIC, bytes) != Some(META_VERSION_WITH_BODIES) {
-        return envelope::unseal(path, META_MAGIC, VERSION, bytes);
-    }
-    let (mut meta, bodies): (Meta, Vec<Option<BodiesRecord>>) =
-        envelope::unseal(path, META_MAGIC, META_VERSION_WITH_BODIES, bytes)?;
+fn decode_meta(path: &Path, bytes: &[u8]) -> io::Result<(Meta, Option<StateLayout>)> {
+    let (mut meta, bodies, layout): (Meta, Vec<Option<BodiesRecord>>, _) = match envelope::version(META_MAGIC, bytes) {
+        Some(META_VERSION_WITH_PARTS) => {
+            let (meta, bodies, layout) = envelope::unseal(path, META_MAGIC, META_VERSION_WITH_PARTS, bytes)?;
+            (meta, bodies, Some(layout))
+        }
+        Some(META_VERSION_WITH_BODIES) => {
+            let (meta, bodies) = envelope::unseal(path, META_MAGIC, META_VERSION_WITH_BODIES, bytes)?;
+            (meta, bodies, None)
+        }
+        _ => (envelope::unseal(path, META_MAGIC, VERSION, bytes)?, Vec::new(), None),
+    };
     meta.files.iter_mut().zip(bodies).for_each(|(file, bodies)| file.bodies = bodies);
-    Ok(meta)
+    Ok((meta, layout))
 }
 
 fn manifest_path(dir: &Path, number: u64) -> PathBuf {

@@ -14,7 +14,7 @@ use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
 use super::index_sections::derived_paths;
 use super::journal_head::{Head, HeadFiles};
-use super::meta::{FenceCause, group_dir, group_of_dir, meta_number};
+use super::meta::{FenceCause, MetaRef, group_dir, group_of_dir, meta_number};
 use super::recovery::{self, GENERATION_SHIFT, LoadedDirectory, LoadedGroup};
 use super::scrub_progress::{ScrubProgress, SegmentKey};
 use super::segment::Segment;
@@ -42,6 +42,8 @@ pub(super) struct OpenedDirectory {
     pub(super) durable_lsn: u64,
     pub(super) manifest_number: u64,
     pub(super) meta_next: u64,
+    /// The state files that at most earlier manifests need.
+    pub(super) obsolete_states: Vec<PathBuf>,
     /// The size of all replayed journal files but one, as an estimate of the replayed bytes.
     pub(super) journal_bytes: u64,
     pub(super) problems: Vec<String>,
@@ -78,6 +80,7 @@ pub(super) fn open(
     let mut scrub = ScrubProgress::read(&**disk, dir, host.wall());
     let known_damage = std::mem::take(&mut scrub.damaged);
     let mut replica_dirs = BTreeSet::new();
+    let mut obsolete_states = Vec::new();
     for (id, mut found) in std::mem::take(&mut loaded.groups) {
         let group = RaftGroup(id);
         let replica_dir = group_dir(dir, group, found.replica);
@@ -87,7 +90,7 @@ pub(super) fn open(
         if found.fenced.is_none() {
             received = ReceivedFiles::load(&shard, found.meta.as_ref().map_or(&[], |meta| &meta.files));
             meta_next = received.segments().map(|segment| segment.version + 1).fold(meta_next, u64::max);
-            repair(&**disk, &shard, &mut found, &loaded.metas, &received)?;
+            obsolete_states.extend(repair(&**disk, &shard, &mut found, loaded.manifest.meta_next, &received)?);
             mark_known_damage(group, &shard, &found, &known_damage);
         }
         replica_dirs.insert(replica_dir);
@@ -123,6 +126,7 @@ pub(super) fn open(
         durable_lsn: loaded.last.0,
         manifest_number: loaded.manifest.number,
         meta_next,
+        obsolete_states,
         journal_bytes: loaded
             .scan
             .slots
@@ -239,14 +243,14 @@ fn open_body_files(disk: &dyn Disk, shard: &ShardFiles, found: &mut LoadedGroup)
 }
 
 /// Truncates segments to their checkpointed lengths and deletes files that neither the checkpoint nor the log refers to.
-/// Raft recreates that data from the log.
+/// Raft recreates that data from the log. Returns the unused state files below number `meta_next`, which a manifest may still need.
 fn repair(
     disk: &dyn Disk,
     shard: &Arc<ShardFiles>,
     found: &mut LoadedGroup,
-    metas: &[u64],
+    meta_next: u64,
     received: &ReceivedFiles,
-) -> io::Result<()> {
+) -> io::Result<Vec<PathBuf>> {
     let mut kept = open_body_files(disk, shard, found)?;
     let mut segments = Vec::new();
     for file in found.meta.iter().flat_map(|meta| &meta.files) {
@@ -262,13 +266,20 @@ fn repair(
     kept.extend(segments.iter().chain(received.segments()).map(|segment| segment.path.clone()));
     shard.switch(segments);
     if !disk.exists(&shard.dir) {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    let current = found.checkpoint.as_ref().map(|meta| meta.number);
+
+    let current: Vec<_> = found.checkpoint.iter().flat_map(MetaRef::files).map(|file| file.number).collect();
+    let mut obsolete = Vec::new();
     for name in disk.list(&shard.dir)? {
         let path = shard.dir.join(&name);
         if let Some(number) = meta_number(&name) {
-            if Some(number) != current && !metas.contains(&number) {
+            if current.contains(&number) {
+                continue;
+            }
+            if number < meta_next {
+                obsolete.push(path);
+            } else {
                 disk.remove(&path)?;
             }
         } else if name.extension().is_some_and(|extension| extension == "tmp") {
@@ -277,7 +288,7 @@ fn repair(
             clean_partition_dir(disk, &path, &kept)?;
         }
     }
-    Ok(())
+    Ok(obsolete)
 }
 
 fn truncate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<()> {

@@ -67,8 +67,6 @@ pub(super) struct LoadedGroup {
 /// A data directory's recovered state.
 pub(super) struct LoadedDirectory {
     pub(super) manifest: Manifest,
-    /// The numbers of the state files that any readable manifest refers to.
-    pub(super) metas: Vec<u64>,
     pub(super) groups: BTreeMap<u64, LoadedGroup>,
     pub(super) scan: Scan,
     /// The LSN and CRC of the last complete frame.
@@ -89,8 +87,6 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path, level: u32, generation: Generati
     let (manifests, mut problems) = meta::read_manifests(disk, dir)?;
     // Read before the journal, which a running node extends during a dump.
     let head = journal_head::read(disk, dir, level, &mut problems)?;
-    let metas = manifests.iter().flat_map(|manifest| &manifest.groups);
-    let metas = metas.filter_map(|group| group.checkpoint.as_ref().map(|meta| meta.number)).collect();
     let manifest = manifests.into_iter().next().unwrap_or_default();
     let journal = dir.join("journal");
     let lsn_end = (generation.0 + 1) << GENERATION_SHIFT;
@@ -99,7 +95,6 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path, level: u32, generation: Generati
     let last = (manifest.floor_lsn.saturating_sub(1), manifest.floor_prev_crc);
     let mut loaded = LoadedDirectory {
         manifest,
-        metas,
         groups,
         scan,
         last,
@@ -383,7 +378,7 @@ impl LoadedGroup {
 
         let has_log = self.fenced.is_none();
         let replica_dir = meta::group_dir(dir, RaftGroup(id), self.replica);
-        match self.checkpoint.as_ref().map(|checkpoint| meta::read_meta(disk, &replica_dir, checkpoint)).transpose() {
+        match self.checkpoint.as_mut().map(|checkpoint| meta::read_meta(disk, &replica_dir, checkpoint)).transpose() {
             Ok(meta) => self.meta = meta,
             Err(error) => self.fence(&error.to_string()),
         }

@@ -16,6 +16,7 @@ mod repair;
 mod restart;
 mod rewrite;
 mod snapshots;
+mod state_parts;
 mod times;
 mod trim;
 mod write_once;

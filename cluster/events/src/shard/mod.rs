@@ -106,7 +106,7 @@ pub use restore::RestoreOutcome;
 pub use schedules::{Progress, Schedules};
 pub use seen::{SEEN_IDS_MAX, SEEN_IDS_RESERVED};
 pub use skipped::{Appended, FRAME_BATCHES_MAX, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
-pub use snapshot::StateError;
+pub use snapshot::{StateError, order_for_checkpoint};
 
 use seen::SeenIds;
 use transactions::ShardTransactions;

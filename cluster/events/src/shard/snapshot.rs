@@ -98,6 +98,13 @@ impl State {
     }
 }
 
+/// Orders a state's event IDs by age. New and expired ones are then at the ends, and a checkpoint need not write the others again.
+///
+/// This is not a part of [`State::to_proto`], which blocks the shard.
+pub fn order_for_checkpoint(state: &mut ShardState) {
+    state.seen_ids.sort_unstable_by_key(|id| (id.seen_ms, id.topic, id.partition, id.offset, id.ticket));
+}
+
 fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&RestoreState>) -> PartitionState {
     let producers = partition.producers.sessions().map(|(id, session)| session_to_proto(id, session));
     let cursors = partition.groups.iter().map(|(id, group)| CursorState {

@@ -13,7 +13,7 @@ use crate::group::StoredReplica;
 use crate::meta::{self, Meta, MetaRef, Switch};
 use crate::segment::{Extent, Segment};
 use crate::segments::{FlushScope, ShardFiles};
-use crate::{Inner, is_full};
+use crate::{Inner, checkpoint, is_full};
 
 /// The rest of a segment is copied in pieces of this size.
 const COPY_BYTES: usize = 1 << 20;
@@ -151,10 +151,6 @@ fn can_join(shard: &ShardFiles, target: &Segment, rest: &Segment) -> bool {
 fn switch_to(group: &StoredReplica, inner: &Inner, segments: Vec<Arc<Segment>>, meta: MetaRef) {
     group.files.switch(segments);
     inner.files.repair_due.notify_one();
-    if let Some(old) = group.log.lock().checkpoint.replace(meta) {
-        let path = meta::meta_path(&group.files.dir, old.number);
-        let mut counts = inner.checkpoints.lock();
-        let number = counts.number;
-        counts.meta_garbage.push((path, number));
-    }
+    let last = inner.checkpoints.lock().number;
+    checkpoint::replace_state(inner, group, meta, last);
 }

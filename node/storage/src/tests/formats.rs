@@ -27,7 +27,7 @@ fn journal_frames_do_not_change() {
 /// Fields are stored without names, so reordering them changes the format.
 #[test]
 fn the_files_of_a_checkpoint_do_not_change() {
-    let checkpoint = MetaRef { number: 3, term: 7, index: 41, crc: 0xdead_beef };
+    let checkpoint = MetaRef { number: 3, term: 7, index: 41, crc: 0xdead_beef, parts: Arc::default() };
     let manifest = Manifest {
         number: 12,
         floor_lsn: 80,

@@ -44,8 +44,15 @@ impl GroupHistory {
         self.history.last().unwrap()
     }
     fn state(&self) -> Vec<u8> {
-        (self.applied.len() as u64).to_le_bytes().to_vec()
+        state_after(self.applied.len())
     }
+}
+
+/// Returns the state after `applied` entries. It loses bytes at its start and gains more at its end, and soon is stored in parts.
+fn state_after(applied: usize) -> Vec<u8> {
+    let mut state = (applied as u64).to_le_bytes().to_vec();
+    state.extend_from_slice(&state_parts::NOISE[applied * 300..][..28_000 + applied.min(20) * 2_000]);
+    state
 }
 
 fn storage_config(rng: &mut SeededRng) -> StorageConfig {
@@ -153,6 +160,10 @@ async fn verify(
         assert!(checkpoint >= life.covered, "seed {seed} group {id}");
         let segments = storage.segments(RaftGroup(*id));
         let from = found.checkpoint.as_ref().map_or(0, |(_, state)| envelope::u64_at(state, 0)) as usize;
+        assert!(
+            found.checkpoint.as_ref().is_none_or(|(_, state)| *state == state_after(from)),
+            "seed {seed} group {id}"
+        );
         for (base, (at, bytes)) in life.applied.iter().enumerate() {
             let expected = batch(partition(*id as u32), base as u64, *bytes);
             if base < from {
@@ -179,7 +190,7 @@ type Versions = BTreeMap<PathBuf, Vec<Vec<u8>>>;
 
 /// Deletes or truncates a file of a random kind, or replaces it with an older version. Returns what was done.
 fn lose_file(disk: &MemoryDisk, rng: &mut SeededRng, versions: &Versions) -> String {
-    let kinds = [".wal", ".wal", ".wal", ".seg", ".snap", "MANIFEST", "CURRENT", "FORMAT", "HEAD"];
+    let kinds = [".wal", ".wal", ".wal", ".seg", ".snap", ".snap", "MANIFEST", "CURRENT", "FORMAT", "HEAD"];
     let paths = repair::files_named(disk, kinds[rng.below(kinds.len() as u64) as usize]);
     let Some(path) = paths.get(rng.below(paths.len().max(1) as u64) as usize) else { return String::new() };
     let bytes = disk.bytes(path).unwrap();

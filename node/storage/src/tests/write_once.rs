@@ -414,7 +414,7 @@ fn formats_do_not_change() {
     let disk = MemoryDisk::default();
     let read = may_block(|| {
         disk.create_dir_all(Path::new(DIR)).unwrap();
-        meta::read_meta(&disk, Path::new(DIR), &meta::write_meta(&disk, Path::new(DIR), 3, &meta).unwrap()).unwrap()
+        meta::read_meta(&disk, Path::new(DIR), &mut meta::write_meta(&disk, Path::new(DIR), 3, &meta).unwrap()).unwrap()
     });
     assert_eq!(read.files, [file]);
     golden("group-state-bodies", &disk.bytes(&meta::meta_path(Path::new(DIR), 3)).unwrap());

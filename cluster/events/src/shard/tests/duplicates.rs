@@ -137,6 +137,24 @@ fn ids_that_do_not_fit_their_batch_stop_the_replica() {
     }
 }
 
+#[test]
+fn a_checkpoint_lists_new_ids_after_the_others() {
+    let mut bench = windowed();
+    let ordered = |state: &State| {
+        let mut stored = state.to_proto();
+        crate::shard::order_for_checkpoint(&mut stored);
+        assert_eq!(&State::from_proto(stored.clone()).unwrap(), state);
+        stored.seen_ids
+    };
+    bench.with_duplicates(many(2, 100, 5));
+    let earlier = ordered(&bench.state);
+    bench.now += 1;
+    bench.with_duplicates(many(2, 0, 5));
+    bench.with_duplicates(many(1, 0, 5));
+    let later = ordered(&bench.state);
+    assert_eq!((later.len(), &later[..5]), (15, &earlier[..]));
+}
+
 proptest! {
     #[test]
     fn each_id_is_stored_once_per_window(
