@@ -56,7 +56,7 @@ impl CallReport {
         self.0.is_ok().then(|| self.service(service).and_then(|service| service.stats).unwrap_or_default())
     }
 
-    /// Describes an instance that is ejected or failing.
+    /// Describes an instance that is ejected, unresponsive or failing.
     pub(crate) fn instance_state(&self, service: &str, instance: u64) -> Option<String> {
         instance_state(self.service(service)?.instances.iter().find(|found| found.id == instance)?)
     }
@@ -91,6 +91,7 @@ impl CallReport {
         let Some(traffic) = self.service(&service.name) else { return healthy };
         let ejected = traffic.instances.iter().filter(|it| !it.ejected_by.is_empty()).count();
         let failing = traffic.instances.iter().filter(|it| it.failing && it.ejected_by.is_empty()).count();
+        let unresponsive = traffic.instances.iter().filter(|it| it.unresponsive_ms > 0).count();
         let routes = failing_routes(traffic);
         let states = [
             match routes[..] {
@@ -100,6 +101,7 @@ impl CallReport {
             },
             (ejected > 0).then(|| format!("{ejected} ejected")),
             (failing > 0).then(|| format!("{failing} failing")),
+            (unresponsive > 0).then(|| format!("{unresponsive} not responding")),
             (traffic.failing && ejected + failing + routes.len() == 0).then(|| "calls fail".to_owned()),
             (!traffic.open_circuits.is_empty()).then(|| "circuit open".to_owned()),
         ];
@@ -186,6 +188,7 @@ impl CallReport {
         json!({
             "window_ms": report.window_ms, "nodes": report.nodes, "missing_nodes": Value::from_iter(missing),
             "truncated": report.truncated, "stats": stats_json(traffic.stats), "failing": traffic.failing,
+            "unresponsive": traffic.unresponsive,
             "open_circuits": Value::from_iter(circuits), "subsets": Value::from_iter(subsets),
             "instances": Value::from_iter(traffic.instances.iter().map(instance_json)),
             "routes": Value::from_iter(traffic.routes.iter().map(route_json)),
@@ -243,6 +246,7 @@ fn instance_json(instance: &InstanceTraffic) -> Value {
     json!({
         "id": instance.id, "address": instance.address, "stats": stats_json(instance.stats), "failing": instance.failing,
         "ejected_by": instance.ejected_by, "ejection_reason": instance.ejection_reason,
+        "unresponsive_ms": instance.unresponsive_ms,
     })
 }
 
@@ -269,6 +273,16 @@ fn stats_json(stats: Option<TrafficStats>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unresponsive_instance_is_not_shown_as_simply_healthy() {
+        let instances = vec![InstanceTraffic { id: 7, unresponsive_ms: 12_300, ..InstanceTraffic::default() }];
+        let traffic = ServiceTraffic { service: "a.B".into(), instances, ..ServiceTraffic::default() };
+        let report = CallReport(Ok(TrafficReport { services: vec![traffic], ..TrafficReport::default() }));
+        let service = Service { name: "a.B".into(), instances: 1, instances_healthy: 1, ..Service::default() };
+        assert_eq!(report.health_cell(&service), "1 of 1 (1 not responding)");
+        assert_eq!(report.instance_state("a.B", 7).as_deref(), Some("not responding: calls have waited for 12 s"));
+    }
 
     #[test]
     fn an_ejected_instance_is_not_shown_as_simply_healthy() {

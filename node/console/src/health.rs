@@ -1,7 +1,7 @@
 //! Derives the state of a service, an instance or a consumer group from its measurements.
 
 use maud::Html;
-use weft_cluster_routing::call_stats::{failing_routes, format_encryption};
+use weft_cluster_routing::call_stats::{failing_routes, format_encryption, is_hanging};
 use weft_proto::v1::{Encryption, FailingEvent, Instance, InstanceTraffic, NamedTraffic, Service, ServiceTraffic};
 
 use crate::history::{GroupProgress, Point};
@@ -46,10 +46,14 @@ pub(crate) fn of_service(service: &Service, traffic: Option<&ServiceTraffic>) ->
         Health::new(State::Bad, "none healthy")
     } else if has(|traffic| !traffic.open_circuits.is_empty()) {
         Health::new(State::Bad, "circuit open")
+    } else if has(is_hanging) {
+        Health::new(State::Bad, "not responding")
     } else if has(|traffic| traffic.failing) {
         Health::new(if success_rate < 0.75 { State::Bad } else { State::Warning }, "many errors")
     } else if has(|traffic| traffic.instances.iter().any(|instance| !instance.ejected_by.is_empty())) {
         Health::new(State::Warning, "instance ejected")
+    } else if has(|traffic| traffic.instances.iter().any(|instance| instance.unresponsive_ms > 0)) {
+        Health::new(State::Warning, "instance not responding")
     } else if has(|traffic| !failing_routes(traffic).is_empty()) {
         Health::new(State::Warning, "route failing")
     } else if has(|traffic| traffic.instances.iter().any(|instance| instance.failing)) {
@@ -85,6 +89,7 @@ pub(crate) fn of_instance(instance: &Instance, traffic: Option<&InstanceTraffic>
         _ if instance.busy => Health::new(State::Warning, "busy"),
         _ if !instance.healthy => Health::new(State::Bad, "unhealthy"),
         Some(traffic) if !traffic.ejected_by.is_empty() => Health::new(State::Bad, "ejected"),
+        Some(traffic) if traffic.unresponsive_ms > 0 => Health::new(State::Warning, "not responding"),
         Some(traffic) if traffic.failing => Health::new(State::Warning, "many errors"),
         _ => Health::new(State::Good, "healthy"),
     }
@@ -193,12 +198,16 @@ mod tests {
             let stats = TrafficStats { success_rate: Some(rate), ..TrafficStats::default() };
             ServiceTraffic { failing: true, stats: Some(stats), ..none() }
         };
+        let silent = InstanceTraffic { unresponsive_ms: 12_000, ..InstanceTraffic::default() };
+        let abandoned = Some(TrafficStats { calls: 3, cancellations: 3, ..TrafficStats::default() });
         let ejected = InstanceTraffic { ejected_by: vec!["n1".into()], ..InstanceTraffic::default() };
         let rejections = TrafficStats { calls: 100, rejections: 5, ..TrafficStats::default() };
         for (traffic, state, label) in [
             (none(), State::Good, "healthy"),
             (failing(0.57), State::Bad, "many errors"),
             (failing(0.9), State::Warning, "many errors"),
+            (ServiceTraffic { instances: vec![silent], ..none() }, State::Warning, "instance not responding"),
+            (ServiceTraffic { unresponsive: true, stats: abandoned, ..none() }, State::Bad, "not responding"),
             (ServiceTraffic { instances: vec![ejected], ..none() }, State::Warning, "instance ejected"),
             (ServiceTraffic { open_circuits: vec![OpenCircuit::default()], ..none() }, State::Bad, "circuit open"),
             (ServiceTraffic { stats: Some(rejections), ..none() }, State::Warning, "throttled"),

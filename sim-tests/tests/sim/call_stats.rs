@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use weft_proto::v1::RegisterInstanceRequest;
 use weft_proto::v1::traffic_client::TrafficClient;
@@ -198,6 +198,35 @@ fn statistics_and_taps_add_up_the_calls_of_all_nodes() {
             operator,
         );
     }
+}
+
+/// The only instance passes its checks, but hangs on every call. Its clients set no deadline, and disconnect after 12 s.
+async fn hanging_instance(shared: WorkloadContext) -> turmoil::Result {
+    let client = super::dead_letters::connect(&shared).await;
+    let address = format!("{}:{PORT}", turmoil::lookup(INSTANCES[0]));
+    client.services().instance(SERVICE, &address).ttl(ms(0)).register_once().await?;
+    shared.phase.send_replace(Phase::Storm);
+    sleep(ms(1_000)).await;
+    let callers = try_join_all(shared.servers.iter().map(|server| Caller::connect(server))).await?;
+    let hanging = Call { work_ms: 600_000, ..Call::default() };
+    let abandoned = join_all(callers.iter().map(|caller| timeout(ms(12_000), caller.call(hanging)))).await;
+    assert!(abandoned.iter().all(Result::is_err), "{abandoned:?}");
+
+    sleep(ms(500)).await;
+    let service = report(&client).await?.services.remove(0);
+    assert!(service.unresponsive && service.instances[0].unresponsive_ms >= 10_000, "{service:?}");
+    assert_eq!(service.stats.map(|stats| (stats.failures, stats.cancellations)), Some((0, 3)));
+
+    let outcome = callers[1].call(Call::default()).await;
+    assert!(matches!(outcome, Outcome::Answered(_)), "it still gets calls: {outcome:?}");
+    let service = report(&client).await?.services.remove(0);
+    assert!(!service.unresponsive && service.instances[0].unresponsive_ms == 0, "{service:?}");
+    Ok(())
+}
+
+#[test]
+fn an_instance_that_hangs_on_every_call_is_reported_until_it_responds() {
+    run_scenario(plan(341, ms(30_000), Vec::new()), hanging_instance);
 }
 
 const POWER_LOSS_AT_MS: u64 = 14_000;

@@ -31,6 +31,7 @@ pub(super) fn rows(services: &[Service], calls: &CallReport) -> Vec<Vec<String>>
 fn state(instance: &InstanceTraffic) -> &'static str {
     match (instance.ejected_by.is_empty(), instance.failing) {
         (false, _) => "ejected",
+        _ if instance.unresponsive_ms > 0 => "not responding",
         (true, true) => "failing",
         (true, false) => "",
     }

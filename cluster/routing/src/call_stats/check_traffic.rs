@@ -14,7 +14,7 @@ const SERVICES_LISTED_MAX: usize = 20;
 /// A bypass is a finding for this long after its last connection, in milliseconds.
 const BYPASS_RECENT_MS: u64 = 300_000;
 
-/// Returns a finding for each service with failing calls, ejected instances or an open circuit, the worst first.
+/// Returns a finding for each service with failing calls, ejected or unresponsive instances, or an open circuit, the worst first.
 pub fn check_traffic(report: &TrafficReport) -> Vec<Finding> {
     let finding = |verdict, message, remedy| Finding { about: "services", verdict, message, remedy };
     let mut problems = problems(report);

@@ -7,6 +7,7 @@ use weft_proto::internal::v1::{CallCounts, CallerActivity, InstanceCounts, Servi
 use weft_proto::v1::OpenCircuit;
 
 use super::bypasses::merge_bypasses;
+use super::silence::add_silence;
 use crate::observed_access;
 
 /// The most statistics or tapped calls that one response carries, in bytes. A control frame holds twice as much.
@@ -111,6 +112,7 @@ fn add_activity(sum: &mut CallerActivity, other: CallerActivity) {
 fn add_instance(sum: &mut InstanceCounts, other: InstanceCounts) {
     sum.instance = other.instance;
     add_counts(sum.counts.get_or_insert_default(), &other.counts.unwrap_or_default());
+    add_silence(sum.silence.get_or_insert_default(), other.silence.unwrap_or_default());
     add_names(&mut sum.ejected_by, other.ejected_by);
     if sum.ejection_reason.is_empty() {
         sum.ejection_reason = other.ejection_reason;

@@ -14,6 +14,7 @@ pub(crate) mod paths;
 mod plan;
 mod report;
 mod routes;
+mod silence;
 mod tap;
 #[cfg(test)]
 mod tests;
@@ -29,10 +30,11 @@ pub use merge::{RESPONSE_BYTES_MAX, merge, truncate};
 pub use plan::{QueryPlan, missing_node};
 pub use report::{report, subset_of};
 pub use routes::{DrainedRoutes, RouteOutcome, RouteTable};
+pub use silence::{ResponseSample, SilenceTimer};
 pub use tap::{TAP_CALLS_MAX, TAP_LEASE_MS, TAPS_MAX, Taps, result_name, tapped_code, tapped_method, tapped_result};
 pub use text::{
     TrafficProblem, format_encryption, format_latency, format_missing, format_rate, format_success, instance_state,
-    problems, service_state,
+    is_hanging, problems, service_state,
 };
 pub use window::{CallSample, CallWindow, WINDOW_MS_DEFAULT, WINDOW_MS_MAX, WindowClock, WindowSpan};
 

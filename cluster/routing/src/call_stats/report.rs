@@ -17,6 +17,7 @@ use super::bypasses::name_peers;
 use super::callers::idle_ms;
 use super::histogram::{mean_us, percentile_us};
 use super::merge::add_counts;
+use super::silence::unresponsive_ms;
 
 /// A service or instance is failing if it has this many failures, and they are this percentage of its calls.
 pub(super) const FAILING_CALLS_MIN: u64 = 5;
@@ -51,6 +52,7 @@ pub fn report(registry: &State, query: &StatsQuery, subset_key: &str, merged: Tr
             !query.service.is_empty()
                 || query.details && has_calls
                 || instance.failing
+                || instance.unresponsive_ms > 0
                 || !instance.ejected_by.is_empty()
         };
         let instances_use_tls = registry.instances_of(service).map(|instance| instance.tls).min();
@@ -65,6 +67,7 @@ pub fn report(registry: &State, query: &StatsQuery, subset_key: &str, merged: Tr
             namespace,
             service: name,
             failing: is_failing(&stats),
+            unresponsive: is_unresponsive(registry, service, &instances),
             stats: Some(stats),
             open_circuits: counts.open_circuits,
             subsets: if query.details { subset_traffic(registry, service, subset_key, &instances) } else { Vec::new() },
@@ -140,7 +143,14 @@ fn instance_traffic(instance: &InstanceRecord, instances: &BTreeMap<u64, Instanc
         stats: Some(stats),
         ejected_by: found.ejected_by,
         ejection_reason: found.ejection_reason,
+        unresponsive_ms: found.silence.map_or(0, unresponsive_ms),
     }
+}
+
+fn is_unresponsive(registry: &State, service: &Service, instances: &BTreeMap<u64, InstanceCounts>) -> bool {
+    let silences: Vec<_> = registry.instances_of(service).filter_map(|it| instances.get(&it.id)?.silence).collect();
+    silences.iter().any(|silence| unresponsive_ms(*silence) > 0)
+        && !silences.iter().any(|silence| silence.is_responding)
 }
 
 fn named_traffic(counts: BTreeMap<String, CallCounts>) -> Vec<NamedTraffic> {

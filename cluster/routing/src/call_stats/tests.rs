@@ -15,8 +15,8 @@ use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::{ClusterView, Member, MemberState};
 use weft_proto::internal::v1::traffic_request::Query;
 use weft_proto::internal::v1::{
-    CallCounts, InstanceCounts, InstanceRecord, NodeRecord, RegistryState, ServiceCounts, ServiceRecord, StatsQuery,
-    TapPoll, TrafficRequest, TrafficResponse,
+    CallCounts, InstanceCounts, InstanceRecord, InstanceSilence, NodeRecord, RegistryState, ServiceCounts,
+    ServiceRecord, StatsQuery, TapPoll, TrafficRequest, TrafficResponse,
 };
 use weft_proto::v1::{CallResult, CallSummary, MissingNode, OpenCircuit, TapServiceRequest, TrafficReport};
 
@@ -180,6 +180,28 @@ fn a_report_sums_services_subsets_and_instances() {
     let brief = report_of(responses, false, "");
     let states: Vec<_> = brief.services[0].instances.iter().map(|it| (it.id, instance_state(it))).collect();
     assert_eq!(states, [(3, Some("failing: 100% of calls fail".to_owned()))], "only the sum shows five failures");
+}
+
+#[test]
+fn check_reports_an_instance_that_responds_to_no_node() {
+    let silent = InstanceSilence { is_responding: false, unanswered: 2, silent_ms: 12_000 };
+    let responding = InstanceSilence { is_responding: true, ..InstanceSilence::default() };
+    let cases: [(&[_], u64, Verdict); 5] = [
+        (&[(1, silent)], 2, Verdict::Ok),
+        (&[(1, silent), (1, silent)], 0, Verdict::Warn),
+        (&[(1, silent), (1, silent)], 2, Verdict::Bad),
+        (&[(1, silent), (1, silent), (2, responding)], 2, Verdict::Warn),
+        (&[(1, silent), (1, silent), (1, responding)], 2, Verdict::Ok),
+    ];
+    for (nodes, cancellations, verdict) in cases {
+        let of_node = |&(instance, silence): &(u64, InstanceSilence)| TrafficResponse {
+            instances: vec![InstanceCounts { instance, silence: Some(silence), ..InstanceCounts::default() }],
+            ..response(Some(CallCounts { cancellations, ..CallCounts::default() }), Vec::new())
+        };
+        let finding = check_traffic(&report_of(nodes.iter().map(of_node).collect(), false, "")).remove(0);
+        assert_eq!(finding.verdict, verdict, "{nodes:?}");
+        assert_eq!(finding.message == "shop.Cart: 1 instance is not responding to calls", verdict != Verdict::Ok);
+    }
 }
 
 #[test]

@@ -24,12 +24,12 @@ pub struct TrafficProblem {
     pub problem: String,
     /// The command that shows more.
     pub remedy: String,
-    /// Whether the service is mostly unavailable: at least half of its calls fail, or a circuit is open.
+    /// Whether the service is mostly unavailable: at least half of its calls fail, it hangs, or a circuit is open.
     pub severe: bool,
 }
 
-/// Returns one problem for each service that is failing, or has an open circuit, a failing route, or ejected or failing
-/// instances. The worst comes first.
+/// Returns one problem for each service that is failing, or has an open circuit, a failing route, or ejected, failing or
+/// unresponsive instances. The worst comes first.
 pub fn problems(report: &TrafficReport) -> Vec<TrafficProblem> {
     let problem_of = |service: &ServiceTraffic| {
         let stats = service.stats.unwrap_or_default();
@@ -43,12 +43,17 @@ pub fn problems(report: &TrafficReport) -> Vec<TrafficProblem> {
             service: service.service.clone(),
             problem: service_state(service)?,
             remedy,
-            severe: mostly_fails || !service.open_circuits.is_empty(),
+            severe: mostly_fails || is_hanging(service) || !service.open_circuits.is_empty(),
         })
     };
     let mut services: Vec<_> = report.services.iter().collect();
     services.sort_by_key(|service| worst_first(service.stats));
     services.into_iter().filter_map(problem_of).collect()
+}
+
+/// Returns whether a service responds to no call, and clients give up. Until they do, the calls may be meant to wait.
+pub fn is_hanging(service: &ServiceTraffic) -> bool {
+    service.unresponsive && service.stats.is_some_and(|stats| stats.cancellations > 0)
 }
 
 /// Describes the problems of a service and its instances, if any.
@@ -68,7 +73,8 @@ pub fn service_state(service: &ServiceTraffic) -> Option<String> {
     let ejected = service.instances.iter().filter(|instance| !instance.ejected_by.is_empty()).count();
     let failing =
         service.instances.iter().filter(|instance| instance.failing && instance.ejected_by.is_empty()).count();
-    for (count, state) in [(ejected, "ejected"), (failing, "failing")] {
+    let unresponsive = service.instances.iter().filter(|instance| instance.unresponsive_ms > 0).count();
+    for (count, state) in [(ejected, "ejected"), (failing, "failing"), (unresponsive, "not responding to calls")] {
         match count {
             0 => {}
             1 => parts.push(format!("1 instance is {state}")),
@@ -78,10 +84,13 @@ pub fn service_state(service: &ServiceTraffic) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// Describes an instance that is ejected or failing.
+/// Describes an instance that is ejected, unresponsive or failing.
 pub fn instance_state(instance: &InstanceTraffic) -> Option<String> {
     if !instance.ejected_by.is_empty() {
         return Some(format!("ejected by {}: {}", node_list(&instance.ejected_by), instance.ejection_reason));
+    }
+    if instance.unresponsive_ms > 0 {
+        return Some(format!("not responding: calls have waited for {} s", instance.unresponsive_ms / 1_000));
     }
     instance.failing.then(|| format!("failing: {}", failure_share(instance.stats)))
 }

@@ -50,6 +50,13 @@ impl<P: Protocol> AttemptContext<'_, P> {
         self.plan.hedge_after_ms().map(|delay_ms| Duration::from_millis(delay_ms.into()))
     }
 
+    /// Returns the instance that owns the call's key now.
+    fn key_owner(&self) -> Option<&Member> {
+        let BalancerPool { view, service, members, .. } = self.rotation;
+        let owner = route::key_owner(view, service, self.call.key?).ok()?;
+        members.iter().find(|member| member.instance.id == owner.instance.id)
+    }
+
     pub(crate) fn selection<'s>(&'s self, tried: &'s [InstanceId], now: Instant) -> Selection<'s, P::Request> {
         let AttemptContext { router, rotation, call, head, turn, .. } = *self;
         Selection { router, rotation, call, head, turn, tried, now_us: self.router.micros(now) }
@@ -102,10 +109,11 @@ impl<P: Protocol> CallProxy<P> {
         *state = AttemptState { instance: member.map(Member::id), response: ResponseProgress::default() };
         let mut recorder = AttemptRecorder { context, start, state, is_recorded: false };
         let load = member.map(|member| member.stats.enter());
+        let awaited = member.or_else(|| context.key_owner()).map(|member| member.stats.meter.responses.begin());
 
         let AttemptState { instance, response } = &mut *recorder.state;
         let probed = member.filter(|_| start.choice.is_some_and(|choice| choice.is_probe));
-        let mut gate = ResponseGate::new(client, context, response, probed, start, load);
+        let mut gate = ResponseGate::new(client, context, response, probed, start, load, awaited);
         let anonymous = context.rotation.service.is_external().then(|| Box::new(Caller::anonymous()));
         let caller = anonymous.as_deref().unwrap_or(&context.call.caller);
         let timer = request.timer.clone();

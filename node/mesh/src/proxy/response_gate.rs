@@ -13,6 +13,7 @@ use crate::call::failure::CallError;
 use crate::call::protocol::{Head, Protocol};
 use crate::call::verdict::ResponseProgress;
 use crate::pool::concurrency::STREAM_AFTER;
+use crate::stats::AwaitedResponse;
 
 /// How long a response is held for its status or its end. After that it goes to the client, and is not retried.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -65,6 +66,7 @@ pub(crate) struct ResponseGate<'a, P: Protocol, C> {
     timer: Option<Instant>,
     /// Counts the attempt as load until its response begins. An open stream is mostly idle.
     load: Option<InFlight<'a>>,
+    awaited: Option<AwaitedResponse>,
 }
 
 impl<'a, P: Protocol, C: CallClient<P>> ResponseGate<'a, P, C> {
@@ -75,9 +77,10 @@ impl<'a, P: Protocol, C: CallClient<P>> ResponseGate<'a, P, C> {
         probed: Option<&'a Member>,
         start: AttemptStart,
         load: Option<InFlight<'a>>,
+        awaited: Option<AwaitedResponse>,
     ) -> Self {
         let timer = context.attempt_timeout().map(|timeout| start.at + timeout);
-        ResponseGate { client, context, progress, probed, may_retry: start.may_retry, held: None, timer, load }
+        ResponseGate { client, context, progress, probed, may_retry: start.may_retry, held: None, timer, load, awaited }
     }
 
     /// Returns the response if the client has not received it.
@@ -156,13 +159,16 @@ impl<P: Protocol, C: CallClient<P>> BodySink<P> for ResponseGate<'_, P, C> {
         }
         // A gRPC server sends no headers on a bidirectional stream before its first message.
         let AttemptContext { upload, head, .. } = self.context;
-        if self.load.is_some() && !upload.is_complete() && head.protocol() == CallProtocol::Unspecified {
+        if self.awaited.is_some() && !upload.is_complete() && head.protocol() == CallProtocol::Unspecified {
             tokio::select! {
                 biased;
                 due = self.client.due() => return due,
                 () = Box::pin(sleep_until(upload.began() + STREAM_AFTER)) => {}
             }
-            self.load.take_if(|_| !upload.is_complete());
+            if !upload.is_complete() {
+                self.load = None;
+                self.awaited = None;
+            }
         }
         self.client.due().await
     }
@@ -179,6 +185,9 @@ impl<P: Protocol, C: CallClient<P>> CallClient<P> for ResponseGate<'_, P, C> {
     async fn head(&mut self, head: P::Response, end: bool) -> Result<(), CallError> {
         let now = Instant::now();
         self.load = None;
+        if let Some(awaited) = self.awaited.take() {
+            awaited.arrived(now - self.context.upload.began());
+        }
         let status = head.response_status();
         let upload_idle = self.context.upload.idle_at(now);
         *self.progress = ResponseProgress { began: Some(now), upload_idle, status, timed_out: false };

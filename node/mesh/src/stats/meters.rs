@@ -21,6 +21,7 @@ use weft_proto::v1::{CallResult, CallSummary, ErrorCode};
 use super::StatsContext;
 use super::counters::CallCounters;
 use super::metrics::ServiceLabel;
+use super::responses::ResponseWatch;
 
 /// Only a call can readmit an instance or close a circuit. If none comes for this long after it could, the state is no longer
 /// reported.
@@ -244,6 +245,7 @@ pub struct InstanceMeter {
     pub(super) service: ServiceLabel,
     address: String,
     pub(super) counters: CallCounters,
+    pub(crate) responses: ResponseWatch,
     ejection: Mutex<Option<Ejection>>,
 }
 
@@ -254,6 +256,7 @@ impl InstanceMeter {
             service: ServiceLabel { namespace: instance.namespace.clone(), service: instance.service.clone() },
             address: instance.address.clone(),
             counters: CallCounters::default(),
+            responses: ResponseWatch::default(),
             ejection: Mutex::default(),
         }
     }
@@ -261,6 +264,9 @@ impl InstanceMeter {
     /// Counts an attempt.
     pub fn record(&self, result: CallResult, latency: Duration) {
         self.counters.record(result, latency);
+        if result == CallResult::Success {
+            self.responses.record(latency);
+        }
     }
 
     /// Records that the instance is ejected, or stays ejected after a failed probe.

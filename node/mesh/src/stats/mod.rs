@@ -8,6 +8,7 @@ mod edge_metrics;
 mod gather;
 mod meters;
 mod metrics;
+mod responses;
 mod table;
 
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(crate) use meters::ServiceMeter;
 pub(crate) use meters::{FinishedCall, InstanceMeter, is_denial};
 #[cfg_attr(not(any(test, feature = "testing")), expect(unreachable_pub, reason = "exported only for tests"))]
 pub use metrics::ServiceLabel;
+pub(crate) use responses::AwaitedResponse;
 
 use edge_metrics::EdgeMetrics;
 use metrics::StatsMetrics;

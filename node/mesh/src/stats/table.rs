@@ -10,7 +10,7 @@ use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::call_stats::{
-    BypassTable, CallWindow, HostNames, TAPS_MAX, WindowClock, WindowSpan, subset_of,
+    BypassTable, CallWindow, HostNames, SilenceTimer, TAPS_MAX, WindowClock, WindowSpan, subset_of,
 };
 use weft_proto::internal::v1::{InstanceCounts, InstanceRecord, ServiceCounts, StatsQuery, TapPoll, TrafficResponse};
 use weft_proto::v1::{Bypass, Error, ErrorCode, OpenCircuit};
@@ -31,6 +31,7 @@ struct ServiceEntry {
 struct InstanceEntry {
     meter: Arc<InstanceMeter>,
     window: CallWindow,
+    silence: SilenceTimer,
     /// The labels of its latest attempts.
     label: Option<InstanceLabel>,
 }
@@ -82,6 +83,7 @@ impl MeterTable {
         let entry = self.instances.entry(InstanceId(instance.id)).or_insert_with(|| InstanceEntry {
             meter: Arc::new(InstanceMeter::new(self.context.clone(), instance)),
             window: CallWindow::default(),
+            silence: SilenceTimer::default(),
             label: None,
         });
         entry.meter.clone()
@@ -142,10 +144,17 @@ impl MeterTable {
         for (id, entry) in self.instances.iter().filter(|(_, entry)| is_selected(&entry.meter.service)) {
             let counts = entry.window.counts(span, query.details);
             let reason = entry.meter.ejection_reason(now);
-            if counts.is_some() || reason.is_some() {
+            let silence = entry.silence.report(self.elapsed_ms(now));
+            if counts.is_some() || reason.is_some() || silence.is_some() {
                 let ejected_by = reason.iter().map(|_| node.clone()).collect();
                 let ejection_reason = reason.unwrap_or_default();
-                response.instances.push(InstanceCounts { instance: id.0, counts, ejected_by, ejection_reason });
+                response.instances.push(InstanceCounts {
+                    instance: id.0,
+                    counts,
+                    ejected_by,
+                    ejection_reason,
+                    silence,
+                });
             }
         }
         response
@@ -240,6 +249,7 @@ impl MeterTable {
         }
 
         for (id, entry) in &mut self.instances {
+            entry.silence.observe(now_ms, entry.meter.responses.drain());
             let Some(sample) = entry.meter.counters.drain() else { continue };
             if let Some(label) = instance_label(view, *id) {
                 self.has_stale_labels |= entry.label.as_ref().is_some_and(|previous| *previous != label);

@@ -42,6 +42,7 @@ pub(super) fn traffic() -> v1::TrafficReport {
         failing: true,
         ejected_by: vec!["weft-1".into(), "weft-2".into()],
         ejection_reason: "5 consecutive failures".into(),
+        unresponsive_ms: 0,
     };
     let named = |name: &str, stats| v1::NamedTraffic { name: name.into(), stats, ..Default::default() };
     let cart = v1::ServiceTraffic {

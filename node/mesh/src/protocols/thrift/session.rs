@@ -34,6 +34,7 @@ use crate::call::verdict::ResponseProgress;
 use crate::proxy::attempt::{AttemptContext, AttemptStart, AttemptState};
 use crate::proxy::buffered::{Body, ResponseBuffer};
 use crate::proxy::outcome::{CallRecord, SuspendedRecord};
+use crate::stats::AwaitedResponse;
 
 /// One client's connection to an instance.
 pub struct ThriftSession {
@@ -52,6 +53,7 @@ pub struct SessionCall {
     instance: InstanceId,
     record: SuspendedRecord,
     sent: Instant,
+    awaited: Option<AwaitedResponse>,
     _open: GaugeGuard,
 }
 
@@ -94,7 +96,9 @@ impl ThriftSession {
             Ok((rotation, instance, message)) => {
                 let sent = if rotation.service.record().policies.is_empty() { record.began } else { Instant::now() };
                 let _open = GaugeGuard::new(router.shared.metrics.open.clone());
-                Ok((SessionCall { rotation, instance, record: record.suspend(), sent, _open }, message))
+                let member = rotation.members.iter().find(|member| member.id() == instance);
+                let awaited = member.map(|member| member.stats.meter.responses.begin());
+                Ok((SessionCall { rotation, instance, record: record.suspend(), sent, awaited, _open }, message))
             }
             Err(failure) => {
                 record.finish(Some(&Err(failure.clone())));
@@ -185,10 +189,13 @@ impl ThriftSession {
         outcome: Result<ResponseStatus, CallError>,
     ) {
         let router = &*self.calls.router;
-        let SessionCall { rotation, instance, record, sent, .. } = running;
+        let SessionCall { rotation, instance, record, sent, awaited, .. } = running;
         let response = match outcome {
             Ok(status) => {
                 let now = Instant::now();
+                if let Some(awaited) = awaited {
+                    awaited.arrived(now - sent);
+                }
                 ResponseProgress { began: Some(now), upload_idle: now - sent, status: Some(status), timed_out: false }
             }
             Err(_) => ResponseProgress::default(),
