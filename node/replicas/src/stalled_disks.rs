@@ -19,6 +19,8 @@ use super::transfer::step_down;
 const STALL_MEMORY: Duration = Duration::from_secs(10);
 /// The pause between two attempts to step down.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A disk is probed when the journal has written nothing for this long.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When each node's disk was last seen stalled.
 #[derive(Default)]
@@ -44,7 +46,20 @@ pub(super) fn is_stalled(view: &ClusterView, node: NodeId) -> bool {
 
 /// Runs for as long as the node does.
 pub(super) async fn run(context: Arc<Context>) {
-    tokio::join!(record_stalls(&context), step_down_while_stalled(&context));
+    tokio::join!(record_stalls(&context), step_down_while_stalled(&context), probe_while_idle(&context));
+}
+
+/// Without probes, an idle node with a paused disk would count towards the tolerated failures. A single node tolerates none.
+async fn probe_while_idle(context: &Context) {
+    let frames = &context.storage.metrics().frames;
+    loop {
+        let before = frames.get();
+        sleep(PROBE_INTERVAL).await;
+        let has_peers = context.registry.view().borrow().registry.nodes().count() > 1;
+        if has_peers && frames.get() == before {
+            context.storage.probe_disk().await;
+        }
+    }
 }
 
 async fn record_stalls(context: &Context) {

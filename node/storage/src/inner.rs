@@ -57,6 +57,8 @@ pub(super) struct Inner {
     pub(super) checkpoints: Mutex<Checkpoints>,
     /// Serializes checkpoints and snapshot installations.
     pub(super) checkpoint_lock: tokio::sync::Mutex<()>,
+    /// When the disk probe in progress began.
+    pub(super) probing_since: Mutex<Option<tokio::time::Instant>>,
     /// Serializes writes of FORMAT and STARTS. Separate from `checkpoint_lock`, because link handshakes wait for these
     /// writes and must not wait for a checkpoint.
     identity_lock: tokio::sync::Mutex<()>,
@@ -130,6 +132,7 @@ impl Inner {
             saved_scrub: tokio::sync::Mutex::default(),
             checkpoints: Mutex::new(checkpoints),
             checkpoint_lock: tokio::sync::Mutex::default(),
+            probing_since: Mutex::default(),
             identity_lock: tokio::sync::Mutex::default(),
             checkpoint_due: Notify::new(),
             spare_due: Notify::new(),

@@ -65,6 +65,7 @@ mod meta;
 mod metrics;
 mod observed_access;
 mod open;
+mod probe;
 mod read_buffer;
 mod recovery;
 mod replacement;
@@ -341,11 +342,6 @@ impl Storage {
     /// Whether free space is below the watermark. Publishes are then rejected, but all other writes continue.
     pub fn full(&self) -> bool {
         self.inner.space.full()
-    }
-
-    /// How long the journal has been waiting for its current write. Zero if it is idle.
-    pub fn write_duration(&self) -> std::time::Duration {
-        self.inner.journal.writing_since.lock().map(|since| since.elapsed()).unwrap_or_default()
     }
 
     /// Watches the value of `full` as of the last free space check, which runs every second.

@@ -160,3 +160,22 @@ fn a_node_with_a_paused_disk_steps_down_and_keeps_serving() {
         run_scenario(plan(seed, ms(60_000), faults), client);
     }
 }
+
+#[test]
+fn a_paused_disk_in_an_idle_cluster_makes_other_nodes_unsafe_to_stop() {
+    const PAUSED_AT: Duration = ms(15_000);
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let client = connect(&shared).await;
+        shared.phase.send_replace(Phase::Storm);
+        let paused = Instant::now() + PAUSED_AT;
+        sleep_until(paused - ms(500)).await;
+        assert!(client.cluster().check_stop("n2").await?.safe);
+
+        sleep_until(paused + ms(3_000)).await;
+        assert!(!client.cluster().check_stop("n2").await?.safe);
+        assert_eq!(stalled_disks(&client).await?, 1);
+        assert_recovers(&shared, &client).await;
+        Ok(())
+    }
+    run_scenario(plan(8121, ms(40_000), vec![(PAUSED_AT, Fault::HungDisk { node: 2, lasts: ms(5_000) })]), client);
+}

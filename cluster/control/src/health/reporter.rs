@@ -30,7 +30,7 @@ pub struct NodeSample {
     pub replicas: BTreeMap<RaftGroup, ReplicaSample>,
     /// Whether the node's copy of the registry includes the record of this start.
     pub knows_cluster: bool,
-    /// How long the journal has been waiting for its current write.
+    /// How long the current write to the disk has taken.
     pub write_duration: Duration,
     /// Bytes of segment files that the node has fetched since it started.
     pub fetched_bytes: u64,
