@@ -48,6 +48,8 @@ pub struct NodeSample {
     pub clock_jump_ms: i64,
     /// See `NodeHealth.log_time_lead_ms`.
     pub log_time_lead_ms: u64,
+    /// See `NodeHealth.is_certificate_expired`.
+    pub is_certificate_expired: bool,
     /// The peers that are linked only through a tunnel, which may depend on a third node.
     pub tunnelled: BTreeSet<NodeId>,
 }
@@ -124,6 +126,7 @@ impl HealthReporter {
             is_registry_stale,
             clock_jump_ms: sample.clock_jump_ms,
             log_time_lead_ms: sample.log_time_lead_ms,
+            is_certificate_expired: sample.is_certificate_expired,
         };
 
         let sequence = self.notice.as_ref().map_or(0, |(_, notice)| notice.sequence) + 1;

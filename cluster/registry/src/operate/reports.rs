@@ -75,6 +75,11 @@ fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
     if report.is_disk_stalled {
         problems.push(format!("the disk of {name} is not completing writes"));
     }
+    if report.is_certificate_expired {
+        problems.push(format!(
+            "the certificate of {name} has expired, so it cannot reconnect to other nodes; issue a new one with `weft ca issue`"
+        ));
+    }
     problems.extend(describe_clock(&name, report));
     let lagging = lagging_voters(view, node, report);
     if !lagging.is_empty() {

@@ -118,8 +118,9 @@ impl Cluster {
 fn only_replicas_that_could_join_a_quorum_count() {
     type Change = fn(&mut Cluster);
     // The failures that the registry and the shards tolerate, the underreplicated shards, and a part of a problem.
-    let cases: [(Change, [u32; 3], &str); 16] = [
+    let cases: [(Change, [u32; 3], &str); 17] = [
         (|_| {}, [1, 1, 0], ""),
+        (|it| it.report(2).is_certificate_expired = true, [1, 1, 0], "the certificate of n2 has expired"),
         (|it| it.report(2).clock_jump_ms = -89_999, [1, 1, 0], "the clock of n2 has jumped 90 s back"),
         (|it| it.report(2).log_time_lead_ms = 90_000, [1, 1, 0], "log time is 90 s ahead of the clock of n2"),
         (|it| it.begin_shutdown(3), [0, 0, 2], "node n3 is shutting down"),
