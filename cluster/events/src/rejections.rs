@@ -44,8 +44,9 @@ pub fn disk_full(view: &ClusterView, shard: ShardId) -> Error {
         nodes.push(view.name_of(view.me));
     }
     let nodes = nodes.join(", ");
-    let message =
-        format!("publishes are rejected until there is free space on the disk of {nodes} (storage.free_bytes_min)");
+    let message = format!(
+        "publishes are rejected until there is free space on the disk of {nodes} (storage.free_bytes_min, or inodes)"
+    );
     error(ErrorCode::DiskFull, message)
 }
 

@@ -92,6 +92,12 @@ impl Disk for OsDisk {
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
     }
 
+    fn inodes(&self, path: &Path) -> io::Result<Option<crate::InodeCounts>> {
+        let system = rustix::fs::statvfs(path).map_err(|error| context("query free inodes of", path)(error.into()))?;
+        // File systems that create inodes on demand report none.
+        Ok((system.f_files > 0).then_some(crate::InodeCounts { free: system.f_favail, total: system.f_files }))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file =
             OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(context("open", path))?;

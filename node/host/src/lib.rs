@@ -214,6 +214,15 @@ pub enum OpenMode {
     Replace,
 }
 
+/// The inodes of a file system. Each file and directory needs one.
+#[derive(Clone, Copy, Debug)]
+pub struct InodeCounts {
+    /// The number that this process can still use.
+    pub free: u64,
+    /// The number of used and free ones.
+    pub total: u64,
+}
+
 /// A file system. Every call blocks and must run in `run_blocking`, which simulated disks enforce. Durability requires
 /// `sync_data` on the file and, after a creation, rename or removal, `sync_dir` on its directory.
 pub trait Disk: Send + Sync + 'static {
@@ -244,6 +253,10 @@ pub trait Disk: Send + Sync + 'static {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Bytes free for this process on the file system that holds `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// The inodes of the file system that holds `path`, if their number is limited.
+    fn inodes(&self, _path: &Path) -> io::Result<Option<InodeCounts>> {
+        Ok(None)
+    }
     /// Locks a file exclusively until the returned guard is dropped. Fails with `WouldBlock` if another process holds
     /// the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;

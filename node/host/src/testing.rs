@@ -124,6 +124,7 @@ struct State {
     locks: BTreeSet<PathBuf>,
     inode_next: u64,
     capacity: Option<u64>,
+    inode_counts: Option<crate::InodeCounts>,
     broken: Option<String>,
     writes_left: Cell<Option<u64>>,
     denied: Option<String>,
@@ -283,6 +284,11 @@ impl MemoryDisk {
     /// Blocking work that starts from now on never ends.
     pub fn set_hang(&self, hang: bool) {
         self.state.lock().hang = hang;
+    }
+
+    /// Sets the inodes that the disk reports. It does not enforce them.
+    pub fn set_inodes(&self, counts: crate::InodeCounts) {
+        self.state.lock().inode_counts = Some(counts);
     }
 
     /// Makes opens fail for lack of file descriptors.
@@ -469,6 +475,10 @@ impl Disk for MemoryDisk {
         assert_may_block("free_bytes");
         let state = self.state.lock();
         Ok(state.capacity.unwrap_or(u64::MAX / 2).saturating_sub(state.used()))
+    }
+
+    fn inodes(&self, _path: &Path) -> io::Result<Option<crate::InodeCounts>> {
+        Ok(self.state.lock().inode_counts)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {

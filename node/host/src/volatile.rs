@@ -51,6 +51,10 @@ impl Disk for VolatileDisk {
         OsDisk.free_bytes(path)
     }
 
+    fn inodes(&self, path: &Path) -> io::Result<Option<crate::InodeCounts>> {
+        OsDisk.inodes(path)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         OsDisk.lock(path)
     }

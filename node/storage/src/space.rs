@@ -3,7 +3,7 @@
 //! There are three thresholds. Below the watermark (`free_bytes_min`), publishes are rejected and leadership moves to
 //! nodes with free space. Below the reserve (half the ballast), segment writes wait, so that the journal and
 //! checkpoints, which are small and release space, can continue. With no space left, every write that needs space waits
-//! for it. See docs/adr/006-full-disks.md.
+//! for it. A disk with few free inodes counts as below the watermark. See docs/adr/006-full-disks.md.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use super::{Inner, Metrics, StorageConfig};
 use weft_host::descriptors::is_out_of_descriptors;
 use weft_host::instants::interval;
-use weft_host::{Disk, OpenMode};
+use weft_host::{Disk, InodeCounts, OpenMode};
 
 /// The interval between free space checks. A write that hits a full disk triggers one immediately.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +29,10 @@ const SPARE_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The disk stops being full only when free space exceeds the watermark by the watermark divided by this, so that the
 /// temporary files of checkpoints do not toggle the state.
 const HYSTERESIS_DIVISOR: u64 = 16;
+/// The watermark for inodes. It leaves enough for checkpoints, which delete files.
+const FREE_INODES_MIN: u64 = 8_192;
+/// On a small file system, that watermark is the number of its inodes divided by this.
+const INODES_DIVISOR: u64 = 20;
 /// Lagging replicas may append the free space divided by this per checkpoint. Their entries are also written to segments, and stay
 /// in the journal for up to three checkpoints.
 const CATCH_UP_DIVISOR: u64 = 8;
@@ -140,16 +144,20 @@ impl Space {
         self.left() / CATCH_UP_DIVISOR
     }
 
-    fn update(&self, free: u64, taken_before: u64, metrics: &Metrics) {
+    fn update(&self, free: u64, inodes: Option<InodeCounts>, taken_before: u64, metrics: &Metrics) {
         self.free.store(free, Ordering::Relaxed);
         self.taken.fetch_sub(taken_before, Ordering::Relaxed);
         metrics.free_bytes.set(free.min(i64::MAX as u64) as i64);
         let was = *self.full.borrow();
-        let full = if was { free < self.min.saturating_add(self.min / HYSTERESIS_DIVISOR) } else { free < self.min };
+        let watermark = |min: u64| if was { min.saturating_add(min / HYSTERESIS_DIVISOR) } else { min };
+        let lacks_inodes = inodes.is_some_and(|it| it.free < watermark(FREE_INODES_MIN.min(it.total / INODES_DIVISOR)));
+        let full = lacks_inodes || free < watermark(self.min);
         if full == was {
             return;
         }
-        if full {
+        if lacks_inodes {
+            tracing::error!("the disk has few free inodes (df -i); this node rejects publishes");
+        } else if full {
             let min = self.min;
             tracing::error!(free, min, "the disk is nearly full (storage.free_bytes_min); this node rejects publishes");
         } else {
@@ -217,10 +225,10 @@ pub(super) async fn check(inner: &Arc<Inner>) {
     let dir = inner.dir.clone();
     let taken = inner.space.taken.load(Ordering::Relaxed);
     let files_missing = u64::from(inner.config.journal_slots).saturating_sub(inner.journal.slots.count().0 as u64);
-    match inner.host.run_blocking(move || disk.free_bytes(&dir)).await {
-        Ok(free) => {
+    match inner.host.run_blocking(move || io::Result::Ok((disk.free_bytes(&dir)?, disk.inodes(&dir)?))).await {
+        Ok((free, inodes)) => {
             inner.space.journal_missing.store(files_missing * inner.config.journal_slot_bytes.0, Ordering::Relaxed);
-            inner.space.update(free, taken, &inner.metrics);
+            inner.space.update(free, inodes, taken, &inner.metrics);
         }
         Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
     }

@@ -23,6 +23,25 @@ async fn settled(storage: &Storage, disk: &MemoryDisk) {
 }
 
 #[test]
+fn a_disk_with_few_free_inodes_is_full() {
+    let disk = MemoryDisk::default();
+    run_process(&disk, &small(), async |storage, _, _| {
+        for (free, total, is_full) in [
+            (8_192, 1 << 20, false),
+            (8_191, 1 << 20, true),
+            (8_300, 1 << 20, true),
+            (9_000, 1 << 20, false),
+            (50, 1_000, false),
+            (0, 1_000, true),
+        ] {
+            disk.set_inodes(weft_host::InodeCounts { free, total });
+            space::check(&storage.inner).await;
+            assert_eq!((storage.full(), *storage.full_watch().borrow()), (is_full, is_full), "{free} of {total}");
+        }
+    });
+}
+
+#[test]
 fn segment_writes_resume_after_full_disk() {
     let disk = MemoryDisk::default();
     run_process(&disk, &small(), async |storage, _, host| {
