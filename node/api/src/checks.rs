@@ -9,7 +9,9 @@ mod thrift;
 
 use std::time::Duration;
 
-use weft_batch::{ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, RAW_HEADERS_MAX};
+use weft_batch::{
+    ATTRIBUTE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, KEY_BYTES_MAX, RAW_HEADERS_MAX,
+};
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::retention;
 use weft_cluster_events::shard::{AWAITED_MS_MAX, RESULT_BYTES_MAX};
@@ -107,6 +109,21 @@ pub fn events_count(count: usize) -> Result<(), Error> {
             Err(over(ErrorCode::TooLarge, "publish_events_max", PUBLISH_EVENTS_MAX as u64, message))
         }
     }
+}
+
+/// Checks an event's key that came in an HTTP header.
+///
+/// # Errors
+/// `TOO_LARGE`.
+pub fn header_key(key: &[u8]) -> Result<(), Error> {
+    if key.len() <= KEY_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "the key has {} bytes, but a header allows {KEY_BYTES_MAX}; send it in the body of a structured CloudEvent",
+        key.len()
+    );
+    Err(over(ErrorCode::TooLarge, "key_bytes_max", KEY_BYTES_MAX as u64, message))
 }
 
 /// Checks an event's fields, and its encoded size against the topic's `event_bytes_max`.

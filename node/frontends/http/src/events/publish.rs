@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG};
 use http::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
-use weft_api::checks::PUBLISH_EVENTS_MAX;
+use weft_api::checks::{self, PUBLISH_EVENTS_MAX};
 use weft_api::{Problem, error, over};
 use weft_broker::sessions::polled::QualifiedName;
 use weft_cluster_registry::registry::names::shown;
@@ -67,11 +67,16 @@ pub(super) async fn publish(
 /// Gives events without a key the value of `weft-key`, and events without an ID the value of `Idempotency-Key`.
 fn fill_from_headers(headers: &HeaderMap, events: &mut [Event]) -> Result<(), Problem> {
     let key = Bytes::copy_from_slice(single_header(headers, "weft-key")?);
+    checks::header_key(&key)?;
+    let has_key_attribute = headers.contains_key("ce-partitionkey") || headers.contains_key("ce-weftkeybase64");
     let id = str::from_utf8(single_header(headers, "idempotency-key")?);
     let id = id.map_err(|_| invalid("the header idempotency-key is not UTF-8: send text, such as a UUID"))?;
     // The header is specified as a quoted string, but most clients omit the quotes.
     let id = id.strip_prefix('"').and_then(|id| id.strip_suffix('"')).unwrap_or(id);
     for event in events {
+        if has_key_attribute {
+            checks::header_key(&event.key)?;
+        }
         if event.key.is_empty() {
             event.key = key.clone();
         }

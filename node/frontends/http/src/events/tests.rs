@@ -417,6 +417,23 @@ async fn headers_give_a_plain_body_its_key_and_id() {
 }
 
 #[tokio::test]
+async fn a_key_in_a_header_has_at_most_4_kib() {
+    let frontend = TestFrontend::start(1).await;
+    let post = format!("POST {EVENTS}");
+    for header in ["weft-key", "ce-partitionkey"] {
+        for (bytes, is_rejected) in [(4_096, false), (4_097, true)] {
+            let key = "k".repeat(bytes);
+            let headers =
+                [("ce-specversion", "1.0"), ("ce-id", header), ("ce-source", "s"), ("ce-type", "t"), (header, &key)];
+            let (status, _, body) = frontend.json(&post, &headers, "").await;
+            let outcome = (status.is_success(), body.to_string().contains("key_bytes_max"));
+            assert_eq!(outcome, (!is_rejected, is_rejected), "{header}, {bytes} bytes: {status}");
+        }
+    }
+    frontend.node.stop().await;
+}
+
+#[tokio::test]
 async fn a_byte_order_mark_is_removed_from_json_only() {
     let frontend = TestFrontend::start(1).await;
     for (content_type, body) in [
