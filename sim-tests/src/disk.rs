@@ -324,6 +324,16 @@ impl SimDisk {
         Ok(())
     }
 
+    /// Durably shortens a file, also for a process that has it open.
+    pub fn truncate(&self, path: &Path, bytes: u64) -> io::Result<()> {
+        let mut state = self.state();
+        let inode = state.file(path)?;
+        let inode = state.inodes.get_mut(&inode).ok_or(io::ErrorKind::NotFound)?;
+        inode.data.truncate(bytes as usize);
+        inode.synced();
+        Ok(())
+    }
+
     /// Flips one bit of a file, on the medium.
     pub fn flip(&self, path: &Path, at: u64, bit: u8) -> io::Result<()> {
         let mut state = self.state();

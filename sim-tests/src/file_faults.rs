@@ -3,13 +3,14 @@
 //! One of the three nodes is the **victim**, whose files suffer anything. Each batch has a **keeper** among the other two, and is
 //! corrupted elsewhere only once the keeper has checkpointed it. Segments are hidden on any node.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{RngExt as _, SeedableRng};
 use weft_batch::{HEADER_BYTES, Header};
 
@@ -127,33 +128,40 @@ impl FileFaults {
     fn strike_victim(&mut self, path: &Path, bytes: u64) {
         let is_journal = path.extension().is_some_and(|it| it == "wal");
         let at = self.rng.random_range(0..bytes);
-        match self.rng.random_range(0..3) {
+        match self.rng.random_range(0..4) {
             0 if !is_journal => self.hide(self.victim, path),
             1 => self.remove(path),
+            2 => self.truncate(path),
             _ => self.flip(self.victim, path, at),
         }
     }
 
-    /// Truncates or removes the newest journal file, or any other file, as a repair of the file system does after a crash.
+    /// Truncates or removes the newest journal file, or a file of any kind, as a repair of the file system does after a crash.
     fn strike_stopped_victim(&mut self) {
         let disk = &self.nodes[self.victim].disk;
-        let files = disk.files().into_iter().filter(|(path, bytes)| path.starts_with(DATA) && *bytes > 0);
-        // A node does not start without its identity, and an earlier fault may have hit the other copy.
-        let paths: Vec<_> = files.map(|(path, _)| path).filter(|path| !path.ends_with("FORMAT")).collect();
-        let chosen = match self.rng.random() {
-            true => newest_journal_file(disk),
-            false => paths.choose(&mut self.rng).cloned(),
+        let chosen = match self.rng.random_range(0..3) {
+            0 => newest_journal_file(disk),
+            _ => {
+                let paths = files_by_kind(disk).into_values().choose(&mut self.rng).unwrap_or_default();
+                paths.choose(&mut self.rng).cloned()
+            }
         };
         let Some(path) = chosen else { return };
         if self.rng.random() {
-            return self.remove(&path);
+            self.remove(&path);
+        } else {
+            self.truncate(&path);
         }
+    }
 
-        let contents = disk.contents(&path).expect("it was listed");
+    /// Cuts a file of the victim within the part that has been written.
+    fn truncate(&mut self, path: &Path) {
+        let disk = &self.nodes[self.victim].disk;
+        let Ok(contents) = disk.contents(path) else { return };
         let used = contents.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-        let kept = self.rng.random_range(0..=used);
-        disk.place(&path, &contents[..kept]).expect("its directory exists");
-        self.note(self.victim, &path, &format!("is truncated to {kept} bytes"));
+        let kept = self.rng.random_range(0..=used as u64);
+        disk.truncate(path, kept).expect("it was just read");
+        self.note(self.victim, path, &format!("is truncated to {kept} bytes"));
     }
 
     fn remove(&self, path: &Path) {
@@ -180,6 +188,22 @@ impl FileFaults {
             None => self.flip(node, path, (batch.header_at + byte) as u64),
         }
     }
+}
+
+/// Groups the stored files by their names without digits, so that many segments do not crowd out the only file of a kind.
+fn files_by_kind(disk: &SimDisk) -> BTreeMap<String, Vec<PathBuf>> {
+    let mut kinds: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
+    for (path, _) in disk.files().into_iter().filter(|(path, bytes)| path.starts_with(DATA) && *bytes > 0) {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().replace(char::is_numeric, "");
+        kinds.entry(name).or_default().push(path);
+    }
+
+    // A node does not start without its identity, and an earlier fault may have hit one copy.
+    let [identity, copy] = ["FORMAT", "FORMAT.copy"].map(|name| disk.contents(&Path::new(DATA).join(name)).ok());
+    if identity != copy {
+        kinds.retain(|name, _| !name.starts_with("FORMAT"));
+    }
+    kinds
 }
 
 /// Returns the journal file that starts with the latest frame.

@@ -107,6 +107,39 @@ fn a_starting_node_is_ready_once_it_has_caught_up() {
     run_scenario(Plan { gauges: true, ..with_backlog(5221, ms(60_000), None) }, client);
 }
 
+/// The registry's leader can register a new data directory before gossip has introduced it, and then finds no node for the repair.
+#[test]
+fn a_node_with_an_empty_disk_is_ready_only_once_its_replicas_are_rebuilt() {
+    const REPLACED_AT: Duration = ms(3_000);
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let _client = connect(&shared).await;
+        let observer = shared.connect_pinned(0).await;
+        shared.phase.send_replace(Phase::Storm);
+        sleep(REPLACED_AT + ms(100)).await;
+
+        let deadline = Instant::now() + ms(30_000);
+        let mut was_blocked = false;
+        while !shared.gauge(2, READY).await.is_ok_and(|ready| ready == 1) {
+            assert!(Instant::now() < deadline, "n3 never becomes ready");
+            let status = observer.cluster().status().await;
+            was_blocked |= status.is_ok_and(|status| status.moves.is_some_and(|moves| moves.blocked > 0));
+            sleep(ms(20)).await;
+        }
+        let shards = shared.connect_pinned(2).await.cluster().shards().await?;
+        assert!(shards.iter().all(|shard| shard.replicas.iter().any(|node| node == "n3")), "{shards:?}");
+        println!("blocked: {was_blocked}");
+        Ok(())
+    }
+    for (seed, cut_from) in
+        seeds([(5261, Some(0)), (5262, Some(1)), (5263, None), (5264, Some(0)), (5265, Some(1)), (5266, None)])
+    {
+        let mut faults =
+            vec![(ms(500), Fault::Burst { bytes: 1 << 20 }), (REPLACED_AT, Fault::Replace { node: 2, away: ms(300) })];
+        faults.extend(cut_from.map(|peer| (REPLACED_AT, Fault::Cut { nodes: [peer, 2], lasts: ms(4_000) })));
+        run_scenario(Plan { gauges: true, ..plan(seed, ms(40_000), faults) }, client);
+    }
+}
+
 /// All nodes lose power and return one by one. Later, under load, one is killed, which makes the others hold elections.
 #[test]
 fn nodes_become_ready_after_a_power_loss_and_stay_ready_through_load_and_elections() {

@@ -179,3 +179,36 @@ fn only_the_last_replacement_fires_under_random_faults() {
         run_scenario(random(seed), rescheduling_client);
     }
 }
+
+/// Enough events wait that their shard's state is stored in parts. One more arrives between any two checkpoints.
+#[test]
+fn many_delayed_events_survive_a_snapshot_and_a_power_loss() {
+    const WAITING: usize = 5_000;
+    const LATER: usize = 4;
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let client = super::dead_letters::connect(&shared).await;
+        client.topics().create(DELAYED, 1).await?;
+        let producer = client.producer(DELAYED).timeout(ms(40_000)).open().await?;
+        shared.phase.send_replace(Phase::Storm);
+        let due = tokio::time::Instant::now() + ms(32_000);
+        let deliver_at_ms = turmoil::since_epoch().unwrap_or_default().as_millis() as i64 + 32_000;
+        for number in 0..WAITING + LATER {
+            drop(producer.send(Event { deliver_at_ms, ..weft_sdk::event("k", number.to_string()) }).await?);
+            if number >= WAITING {
+                producer.flush().await?;
+                sleep(ms(4_000)).await;
+            }
+        }
+
+        tokio::time::sleep_until(due + ms(3_000)).await;
+        let events = stored(&client, DELAYED).await?;
+        let numbers = events.iter().map(|event| String::from_utf8_lossy(&event.data).parse().ok());
+        assert!(numbers.eq((0..WAITING + LATER).map(Some)), "{} events", events.len());
+        Ok(())
+    }
+    let faults = vec![
+        (ms(5_000), Fault::Replace { node: 2, away: ms(300) }),
+        (ms(22_000), Fault::PowerLoss { nodes: vec![0, 1, 2], away: ms(500) }),
+    ];
+    run_scenario(plan(81, ms(60_000), faults), client);
+}
