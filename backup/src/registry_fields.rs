@@ -17,7 +17,7 @@ const BACKED_UP: &[(&str, &str)] = &[
     ("GroupRecord", "topic name ack_deadline_ms settings handler owner"),
     ("GroupSettings", "ack_deadline_ms max_deliveries backoff_first_ms backoff_max_ms backoff_factor backoff_jitter"),
     ("GroupSettings", "max_in_flight order paused dead_letter_topic filter accept"),
-    ("GroupSettings", "max_concurrent rate_limit rate_period_ms fair_header"),
+    ("GroupSettings", "max_concurrent rate_limit rate_period_ms fair_header keep_results_ms"),
     ("HandlerRecord", "service method structured"),
     ("ServiceRecord", "namespace name grpc_services balance idempotent_methods call_keys descriptors timeout_ms"),
     ("ServiceRecord", "oneway_methods policies retained thrift_sessions"),

@@ -58,7 +58,9 @@ pub use cluster::{Cluster, Recover, Scrub, Upgrade};
 pub use context::Context;
 pub use file::{File, Upload};
 pub use get::Get;
-pub use group::{ConfigureGroup, CreateGroup, Group, GroupFlags, GroupStart, Order, Parked, ParkedEvents, SeekGroup};
+pub use group::{
+    ConfigureGroup, CreateGroup, Group, GroupFlags, GroupJob, GroupStart, Order, Parked, ParkedEvents, SeekGroup,
+};
 pub use handler::Handler;
 pub use health::Health;
 pub use kafka_group::{KafkaGroup, SeekKafkaGroup};

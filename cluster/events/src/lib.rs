@@ -17,6 +17,7 @@ pub mod delivery;
 pub mod file_holds;
 pub mod flow;
 pub mod forward;
+pub mod jobs;
 pub mod key_index;
 pub mod last_events;
 pub mod observer_start;

@@ -41,6 +41,7 @@ pub fn group(record: &GroupRecord, topic: &TopicRecord) -> Group {
         rate_limit: explicit.rate_limit,
         rate_period_ms: explicit.rate_period_ms,
         fair_header: explicit.fair_header.clone(),
+        keep_results_ms: explicit.keep_results_ms,
         ..Config::of(&explicit).settings()
     };
     let name_of = |handler: &HandlerRecord| handler_name(&redact_webhook(&handler.service), handler_method(handler));

@@ -101,6 +101,11 @@ impl PeerDispatcher {
             let response = response.map_or_else(control_response::Response::Error, control_response::Response::Permits);
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }
+        if let Some(query) = reply.job {
+            let response = Box::pin(self.shards.job(query)).await;
+            let response = response.map_or_else(control_response::Response::Error, control_response::Response::Job);
+            return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
+        }
         if let Some(query) = reply.pending {
             let response = Box::pin(self.shards.pending_events(query)).await;
             let response = response.map_or_else(control_response::Response::Error, control_response::Response::Pending);

@@ -36,6 +36,8 @@ pub const ROUTES: &[Route] = &[
     Route::patch("/v1/topics/{topic}/groups/{group}", "Topics/ConfigureGroup").of_field("settings"),
     Route::delete("/v1/topics/{topic}/groups/{group}", "Topics/DeleteGroup"),
     Route::get("/v1/topics/{topic}/groups/{group}/pending", "Topics/ListPendingEvents"),
+    Route::get("/v1/topics/{topic}/groups/{group}/job", "Topics/DescribeJob"),
+    Route::post("/v1/topics/{topic}/groups/{group}/job:cancel", "Topics/CancelJob"),
     Route::post("/v1/topics/{topic}/groups/{group}:settle", "Topics/SettleEvents"),
     Route::post("/v1/topics/{topic}/groups/{group}:seek", "Topics/SeekGroup"),
     Route::get("/v1/kafka-groups", "KafkaGroups/ListKafkaGroups"),

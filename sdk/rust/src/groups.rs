@@ -14,6 +14,7 @@ use weft_proto::v1::{
 
 use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
+use crate::jobs::JobHandle;
 use crate::parked::Parked;
 use crate::subscriber::StartAt;
 
@@ -222,6 +223,17 @@ impl Groups {
                 TopicsClient::new(channel).list_pending_events(request).await
             })
             .await
+    }
+
+    /// Names the job of a published event in a group.
+    pub fn job(&self, topic: &str, group: &str, receipt: &v1::Receipt) -> JobHandle {
+        JobHandle::of_receipt(&self.client, topic, group, receipt)
+    }
+
+    /// Names a job by its event's `source`, which may be empty, and `id`. Only recent events are found in this way.
+    pub fn job_with_id(&self, topic: &str, group: &str, source: &str, id: &str) -> JobHandle {
+        let job = v1::JobRequest { source: source.to_owned(), id: id.to_owned(), ..v1::JobRequest::default() };
+        JobHandle::new(&self.client, topic, group, job)
     }
 
     /// Ends the backoff of failed events, and returns their number. Other events are ignored.

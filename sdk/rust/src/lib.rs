@@ -89,6 +89,7 @@ pub mod calls;
 pub mod cluster;
 pub mod groups;
 pub mod handlers;
+mod jobs;
 pub mod kafka_groups;
 pub mod kafka_transactions;
 pub mod key_value;
@@ -113,6 +114,7 @@ pub use error::{ConnectFailure, ConnectFailureKind, Error, ErrorCode, Retry};
 pub use failover_channel::FailoverChannel;
 pub use groups::Groups;
 pub use handlers::Handlers;
+pub use jobs::JobHandle;
 pub use kafka_groups::KafkaGroups;
 pub use kafka_transactions::KafkaTransactions;
 pub use key_value::{KeyValue, Lock, LockBuilder};
@@ -132,10 +134,10 @@ pub use traffic::Traffic;
 pub use weft_proto::v1::{
     Ack, Balance, CatchUp, ClusterStatus, Compatibility, Compression, Cron, Decision, Event, EventsWay, FlowPrediction,
     Grant, Group, GroupCursor, GroupDescription, GroupFlow, GroupPosition, GroupSettings, Handled, HandledAs,
-    HealthCheck, Instance, Member, MemberState, PartitionDescription, Permission, ProtobufSchema, Quota, Receipt,
-    RegisterInstanceResponse, Retention, Role, Schedule, ScheduleDescription, Schema, SchemaDefinition, Service,
-    ServiceDescription, Shard, ThriftInstance, ThriftProtocol, ThriftSchema, ThriftTransport, Ticket, TicketState,
-    Topic, TopicDescription, Version,
+    HealthCheck, Instance, Job, JobState, Member, MemberState, PartitionDescription, Permission, ProtobufSchema, Quota,
+    Receipt, RegisterInstanceResponse, Retention, Role, Schedule, ScheduleDescription, Schema, SchemaDefinition,
+    Service, ServiceDescription, Shard, ThriftInstance, ThriftProtocol, ThriftSchema, ThriftTransport, Ticket,
+    TicketState, Topic, TopicDescription, Version,
 };
 pub use weft_proto::v1::{CheckNodeStopResponse, MoveProgress, NodeScrub, PlacementSettings, ScrubPass};
 pub use weft_proto::v1::{

@@ -2,6 +2,7 @@
 //! check its latency.
 
 mod handovers;
+mod jobs;
 mod limits;
 mod pending;
 

@@ -59,6 +59,11 @@ pub enum Group {
         #[arg(required = true, value_parser = parse_events)]
         events: Vec<(u32, u64, u64)>,
     },
+    /// Show the state and result of one event in a consumer group, wait for its end, or cancel it.
+    #[command(after_help = "Examples:
+  weft group job orders billing 3/17 --wait 1m   # offset 17 of partition 3
+  weft group job orders billing --id order-42 --cancel")]
+    Job(GroupJob),
     /// Inspect running and retrying events, and retry, park or skip them.
     #[command(subcommand)]
     Pending(Pending),
@@ -75,6 +80,38 @@ pub enum Group {
         /// Consumer group name.
         group: String,
     },
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("job").required(true).args(["event", "ticket", "id"]))]
+pub struct GroupJob {
+    /// Topic name.
+    pub topic: String,
+    /// Consumer group name.
+    pub group: String,
+    /// The event, as PARTITION/OFFSET.
+    #[arg(value_parser = parse_position)]
+    pub event: Option<(u32, u64)>,
+    /// A delayed event's ticket.
+    #[arg(long, value_name = "PARTITION/TICKET", value_parser = parse_position)]
+    pub ticket: Option<(u32, u64)>,
+    /// The ID of a recent event.
+    #[arg(long)]
+    pub id: Option<String>,
+    /// The source that the event with --id has.
+    #[arg(long, requires = "id", default_value = "", hide_default_value = true)]
+    pub source: String,
+    /// Wait this long for the job's end. Exits with 1 unless the job is done by then.
+    #[arg(long, value_name = "TIME", value_parser = parse_ms)]
+    pub wait: Option<u32>,
+    /// Cancel the job. Exits with 1 if it has ended otherwise. A delayed event is cancelled for all groups.
+    #[arg(long, conflicts_with = "wait")]
+    pub cancel: bool,
+}
+
+fn parse_position(text: &str) -> Result<(u32, u64), String> {
+    let position = text.split_once('/').and_then(|(partition, at)| partition.parse().ok().zip(at.parse().ok()));
+    position.ok_or_else(|| "expected a partition and a number, such as 3/17".to_owned())
 }
 
 #[derive(Debug, Args)]
@@ -130,7 +167,7 @@ pub enum GroupStart {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true).args([
     "ack_deadline", "max_deliveries", "backoff", "backoff_max", "backoff_factor", "backoff_jitter", "max_in_flight", "order",
-    "pause", "resume", "dead_letter_topic", "filter", "accept", "max_concurrent", "rate_limit", "fair_header",
+    "pause", "resume", "dead_letter_topic", "filter", "accept", "max_concurrent", "rate_limit", "fair_header", "keep_results",
 ]))]
 pub struct ConfigureGroup {
     /// Topic name.
@@ -178,6 +215,10 @@ pub struct GroupFlags {
     /// for a new group.
     #[arg(long, value_name = "NAME")]
     pub fair_header: Option<String>,
+    /// Keep the results of acks for this long, up to 49d, in the topic TOPIC.GROUP.results. 0s keeps none, the default
+    /// for a new group.
+    #[arg(long, value_name = "TIME", value_parser = parse_ms)]
+    pub keep_results: Option<u32>,
     /// Delivery order. Default for a new group: keyed.
     #[arg(long, value_enum)]
     pub order: Option<Order>,

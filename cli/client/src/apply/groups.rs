@@ -42,6 +42,7 @@ impl Section for GroupEntry {
         fields.field("rate_limit", &mut settings.rate_limit, &Optional(Number));
         fields.field("rate_period", &mut settings.rate_period_ms, &Optional(Milliseconds));
         fields.field("fair_header", &mut settings.fair_header, &Optional(Text));
+        fields.field("keep_results", &mut settings.keep_results_ms, &Optional(Milliseconds));
         fields.field("backoff_first", &mut settings.backoff_first_ms, &Optional(Milliseconds));
         fields.field("backoff_max", &mut settings.backoff_max_ms, &Optional(Milliseconds));
         fields.field("backoff_factor", &mut settings.backoff_factor, &Optional(Number));
@@ -90,6 +91,7 @@ fn with_defaults(settings: &GroupSettings) -> GroupSettings {
         rate_limit: Some(settings.rate_limit()),
         rate_period_ms: Some(settings.rate_period_ms.unwrap_or(RATE_PERIOD_MS_DEFAULT)),
         fair_header: Some(settings.fair_header().to_owned()),
+        keep_results_ms: Some(settings.keep_results_ms()),
         ..Config::of(settings).settings()
     }
 }
@@ -116,6 +118,7 @@ fn difference(settings: &GroupSettings, base: &GroupSettings) -> GroupSettings {
         rate_limit: unless(&settings.rate_limit, &base.rate_limit),
         rate_period_ms: unless(&settings.rate_period_ms, &base.rate_period_ms),
         fair_header: unless(&settings.fair_header, &base.fair_header),
+        keep_results_ms: unless(&settings.keep_results_ms, &base.keep_results_ms),
     }
 }
 

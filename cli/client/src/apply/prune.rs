@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::registry::{ADMIN, Service, State, dead_letter_topic, is_call_topic};
+use weft_cluster_registry::registry::{ADMIN, Service, State, dead_letter_topic, is_call_topic, results_topic};
 use weft_declarative::ServiceSettings;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
@@ -152,7 +152,7 @@ impl Pruner<'_> {
             || groups.any(|group| self.rules.consumed_groups.contains(&group_object(GROUPS, topic, &group.name)))
     }
 
-    /// Returns the dead-letter topics of the groups that remain, and the groups that track their resolved events.
+    /// Returns the dead-letter and result topics of the groups that remain, and the groups that track their resolved events.
     fn dead_letters(&self, namespace: &str) -> BTreeSet<ObjectId> {
         let mut found = BTreeSet::new();
         for topic in self.registry.topics(namespace) {
@@ -164,6 +164,7 @@ impl Pruner<'_> {
                     let name = dead_letter_topic(&topic.name, group);
                     found.insert(object(GROUPS, namespace, &format!("{name}/{}", group.name)));
                     found.insert(object(TOPICS, namespace, &name));
+                    found.insert(object(TOPICS, namespace, &results_topic(&topic.name, &group.name)));
                 }
             }
         }

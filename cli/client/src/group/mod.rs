@@ -1,5 +1,6 @@
 //! `weft group`.
 
+mod job;
 pub(crate) mod kafka;
 mod parked;
 mod pending;
@@ -73,6 +74,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             let text = format!("redelivering {} to group {group}", plural(events, "event"));
             output.print_result(&json!({"redelivered": events}), text)
         }
+        Command::Job(args) => job::run(args, &client, output).await,
         Command::Pending(command) => pending::run(command, &client, output).await,
         Command::Parked(command) => parked::run(command, &client, output).await,
         Command::Kafka(command) => kafka::run(command, &client, output).await,
@@ -127,6 +129,7 @@ fn settings(configure: GroupFlags) -> GroupSettings {
         rate_limit: configure.rate_limit.map(|rate| rate.events),
         rate_period_ms: configure.rate_limit.map(|rate| rate.period_ms),
         fair_header: configure.fair_header,
+        keep_results_ms: configure.keep_results,
     }
 }
 
@@ -141,6 +144,7 @@ fn group_json(group: &Group) -> Value {
         "dead_letter_topic": settings.dead_letter_topic(), "filter": settings.filter(), "handler": group.handler,
         "accept": settings.accept(), "max_concurrent": settings.max_concurrent(), "rate_limit": settings.rate_limit(),
         "rate_period_ms": rate_period_ms(&settings), "fair_header": settings.fair_header(), "owner": group.owner,
+        "keep_results_ms": settings.keep_results_ms(),
     })
 }
 
@@ -180,6 +184,9 @@ fn settings_text(settings: &GroupSettings) -> String {
     }
     if !settings.fair_header().is_empty() {
         text += &format!(", fair by header {}", settings.fair_header());
+    }
+    if settings.keep_results_ms() > 0 {
+        text += &format!(", keeps results for {}", time(settings.keep_results_ms()));
     }
     if !settings.filter().is_empty() {
         text += &format!(", filter: {}", settings.filter());

@@ -2,6 +2,7 @@
 
 mod assign;
 mod claims;
+mod jobs;
 mod operator;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use weft_cluster_base::ids::{Epoch, PartitionId};
 
+pub use self::jobs::Cancellation;
 use super::consumers::Consumers;
 use super::holds::KeyHolds;
 use super::queues::{Queues, ReadyEvent};
@@ -475,6 +477,7 @@ impl Dispatcher {
                     self.park(place, reason, effects);
                 }
                 Verdict::Release => self.release(place),
+                Verdict::Postpone(delay) => self.postpone(now + (*delay).min(NACK_DELAY_MAX), place, effects),
             }
         }
     }

@@ -72,7 +72,7 @@ use std::time::{Duration, Instant};
 use weft_cluster_base::ids::Epoch;
 use weft_proto::internal::v1 as wire;
 
-pub use dispatcher::Dispatcher;
+pub use dispatcher::{Cancellation, Dispatcher};
 pub use epochs::ClientEpochs;
 pub use holds::KeyHolds;
 pub use ranges::{append_range, survives};
@@ -339,6 +339,8 @@ pub enum Verdict {
     /// The consumer has not processed the events. They are available again immediately, and count as neither a failure
     /// nor an attempt.
     Release,
+    /// Redeliver after the delay, and count neither a failure nor an attempt.
+    Postpone(Duration),
 }
 
 /// An action for the driver.

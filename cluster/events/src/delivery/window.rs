@@ -210,6 +210,11 @@ impl Window {
         self.find(offset).map(|slot| slot.phase)
     }
 
+    /// Returns the number of an event's deliveries so far.
+    pub(super) fn attempt(&self, offset: u64) -> Option<u32> {
+        self.find(offset).map(|slot| slot.attempt)
+    }
+
     /// Returns the hash of the key by which an event is ordered, if there is one.
     pub(super) fn key_hash(&self, offset: u64) -> Option<u64> {
         self.find(offset).map(|slot| slot.key_hash).filter(|hash| *hash != 0)

@@ -44,6 +44,19 @@ impl Cursor {
         below + before.into_iter().chain(self.acked.range(first..=last)).map(overlap).sum::<u64>()
     }
 
+    /// Returns the inclusive ranges within first..=last that are not acked. `last` must be below `u64::MAX`.
+    pub fn unacked_within(&self, first: u64, last: u64) -> Vec<(u64, u64)> {
+        let mut next = first.max(self.acked_below);
+        let mut unacked = Vec::new();
+        let before = self.acked.range(..first).next_back();
+        for (&start, &end) in before.into_iter().chain(self.acked.range(first..=last)) {
+            unacked.extend((next < start).then(|| (next, start - 1)));
+            next = next.max(end + 1);
+        }
+        unacked.extend((next <= last).then_some((next, last)));
+        unacked
+    }
+
     /// Whether an offset is acked.
     pub fn contains(&self, offset: u64) -> bool {
         offset < self.acked_below || self.acked.range(..=offset).next_back().is_some_and(|(_, last)| offset <= *last)

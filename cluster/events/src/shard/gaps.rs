@@ -5,6 +5,7 @@
 
 use weft_cluster_base::history::{self, GAP_OFFSETS_MIN};
 use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_proto::v1::JobState;
 use weft_proto::v1::OffsetGap;
 
 use super::restore::OFFSET_MAX;
@@ -85,7 +86,7 @@ impl Partition {
             self.sparse.gaps.remove(0);
         }
         self.sparse.gaps.push(gap);
-        self.groups.values_mut().for_each(|group| group.cursor.ack(gap.start, gap.end - 1));
+        self.groups.values_mut().for_each(|group| group.pass((gap.start, gap.end - 1), JobState::Ended));
     }
 }
 

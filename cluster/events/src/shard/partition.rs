@@ -6,11 +6,12 @@ use weft_cluster_base::ids::{GroupId, Millis, Offset};
 use weft_cluster_base::retention::SegmentFill;
 use weft_cluster_registry::registry::stored_group_settings;
 use weft_proto::internal::v1::{AckCommand, PutGroup, Range};
-use weft_proto::v1::{ErrorCode, GroupSettings, Retention, StartAt};
+use weft_proto::v1::{ErrorCode, GroupSettings, JobState, Retention, StartAt};
 
 use super::Refusal;
 use super::cursor::{CURSOR_RANGES_MAX, Cursor};
 use super::gaps::cursor_at;
+use super::job_ends::JobEnds;
 use super::partition_transactions::PartitionTransactions;
 use super::producers::Producers;
 use super::sparse::Sparse;
@@ -71,6 +72,8 @@ pub struct Group {
     pub handover: BTreeMap<u64, HeldDelivery>,
     /// In partition 0: the log time at which a low rate limit last permitted a delivery, or 0.
     pub permitted: Millis,
+    /// `None` until the first ack at feature level 7.
+    pub ends: Option<JobEnds>,
 }
 
 /// The retry state of an event.
@@ -262,6 +265,7 @@ impl Partition {
             let max = CURSOR_RANGES_MAX as u64;
             return Err(Refusal::over(ErrorCode::Overloaded, "cursor_ranges_max", max, message));
         }
+        state.record_ends(command);
         for range in &command.expired {
             // Offsets that are already acked do not count, because the command may be repeated.
             state.expired += range.last - range.first + 1 - state.cursor.acked_within(range.first, range.last);
@@ -294,8 +298,11 @@ impl Partition {
             state.handover = handover.deliveries.iter().map(HeldDelivery::from_proto).collect();
         }
         if let Some(offset) = command.seek {
+            let offset = offset.clamp(self.start.0, self.end.0);
+            state.record_seek(offset);
             state.handover.clear();
-            state.cursor = cursor_at(offset.clamp(self.start.0, self.end.0), &self.sparse.gaps);
+            state.cursor = Cursor::at(offset);
+            self.sparse.gaps.iter().for_each(|gap| state.pass((gap.start, gap.end - 1), JobState::Ended));
             state.failed.clear();
         }
         Ok(())
@@ -315,7 +322,7 @@ impl Group {
     fn trim(&mut self, start: Offset) {
         let last = start.0 - 1;
         self.missed += start.0 - self.cursor.acked_within(0, last);
-        self.cursor.ack(0, last);
+        self.pass((0, last), JobState::Expired);
         self.failed = self.failed.split_off(&start.0);
     }
 

@@ -149,6 +149,9 @@ impl State {
             });
         }
         for redrive in command.redrive {
+            if let Some(state) = self.partitions.get_mut(&id).and_then(|partition| partition.groups.get_mut(&group)) {
+                state.record_redrive(redrive.origin_offset);
+            }
             let offset = redrives.next_offset();
             redrives.next_id += 1;
             // A copy, so that the state does not keep the whole log entry in memory.

@@ -8,6 +8,7 @@ use weft_batch::{Batch, Header};
 use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_cluster_base::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, TopicId};
 use weft_proto::internal::v1::{RestoreCommand, RestoreState, ScheduleProgress};
+use weft_proto::v1::JobState;
 use weft_proto::v1::{ErrorCode, MirrorStep, OffsetGap, RestoreChunk, RestoreProgress, Retention, WriteMode};
 
 use super::append::{read, stored};
@@ -168,7 +169,7 @@ impl State {
         let partition = self.partition_mut(id);
         partition.start = start;
         partition.end = start;
-        partition.groups.values_mut().for_each(|group| group.cursor.ack(0, start.0 - 1));
+        partition.groups.values_mut().for_each(|group| group.pass((0, start.0 - 1), JobState::Ended));
     }
 
     pub(super) fn store_restored(

@@ -118,6 +118,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         missed: group.missed,
         handover: group.handover.iter().map(HeldDelivery::to_proto).collect(),
         permitted_ms: group.permitted.0,
+        ends: group.ends.as_ref().map(super::JobEnds::to_proto),
     });
     PartitionState {
         topic: id.topic.0,
@@ -263,5 +264,6 @@ fn group_from_proto(state: CursorState, end: u64) -> Result<Group, &'static str>
         missed: state.missed,
         handover: state.handover.iter().map(HeldDelivery::from_proto).collect(),
         permitted: Millis(state.permitted_ms),
+        ends: state.ends.map(super::JobEnds::from_proto),
     })
 }

@@ -36,7 +36,7 @@ impl MetadataScope {
             DescribeTicket DescribeTopic Extend FinishEvent FireSchedule GetKey Leave ListPendingEvents Nack \
             CancelDelayedEvent ListDelayedEvents Observe OpenProducer Park PauseSchedule Poll Publish PublishMany \
             PublishStream RedeliverEvents RegisterInstance RenewInstance Reply Request RequestMany SeekGroup \
-            SetKafkaGroupOffsets SettleEvents SkipEvents Subscribe TapService WatchSlots";
+            SetKafkaGroupOffsets SettleEvents SkipEvents Subscribe TapService WatchSlots CancelJob DescribeJob";
         let is_in = |methods: &str| methods.split(' ').any(|method| method.eq_ignore_ascii_case(name));
         if is_in(CALLS) {
             MetadataScope::OwnCalls

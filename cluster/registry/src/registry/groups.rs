@@ -188,6 +188,7 @@ fn changed(settings: GroupSettings, change: GroupSettings) -> GroupSettings {
         rate_limit: change.rate_limit.or(settings.rate_limit),
         rate_period_ms: change.rate_period_ms.or(settings.rate_period_ms),
         fair_header: change.fair_header.or(settings.fair_header),
+        keep_results_ms: change.keep_results_ms.or(settings.keep_results_ms),
     }
 }
 
@@ -241,6 +242,11 @@ fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), E
         )),
         Some(name) => names::check_topic("dead-letter topic", name).map_err(invalid),
     }
+}
+
+/// Returns the name of the topic in which a group keeps the results of its jobs.
+pub fn results_topic(topic: &str, group: &str) -> String {
+    format!("{topic}.{group}.results")
 }
 
 /// Returns the name of a group's dead-letter topic. If the default name would be too long, it is made of the group's ID.

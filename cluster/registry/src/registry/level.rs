@@ -243,6 +243,9 @@ fn thrift_transport(put: &PutInstance) -> Option<ThriftTransport> {
 
 /// Older nodes would drop the fields that they do not know, and their registry would diverge.
 fn level_of_settings(settings: &GroupSettings) -> u32 {
+    if settings.keep_results_ms.is_some() {
+        return Feature::JobStates.level();
+    }
     let GroupSettings { max_concurrent, rate_limit, rate_period_ms, fair_header, .. } = settings;
     if max_concurrent.or(*rate_limit).or(*rate_period_ms).is_some() || fair_header.is_some() {
         return Feature::GroupLimits.level();

@@ -68,7 +68,7 @@ pub use access::{ADMIN, check_principal};
 pub use call_topics::{CALL_QUEUE_GROUP, call_keys_topic, call_queue_topic, is_call_topic, queue_ttl_ms};
 pub use codec::StateError;
 pub use features::TopicFeature;
-pub use groups::dead_letter_topic;
+pub use groups::{dead_letter_topic, results_topic};
 pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler, check_signing_keys, http_path, takes_batches};
 pub use level::command;
 pub use mirrors::{continues_topic, mirrored_topic};

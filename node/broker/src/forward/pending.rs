@@ -1,4 +1,4 @@
-//! Forwards queries for a group's running and retrying events to shard leaders.
+//! Forwards queries for a group's jobs to shard leaders.
 
 use std::time::Duration;
 
@@ -9,13 +9,42 @@ use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::rejections::no_owner;
 use weft_link::Lane;
 use weft_proto::internal::v1::control_response::Response;
-use weft_proto::internal::v1::{ControlResponse, DeliverReply, PendingQuery};
-use weft_proto::v1::{Error, PendingEvent};
+use weft_proto::internal::v1::{ControlResponse, DeliverReply, JobQuery, PendingQuery};
+use weft_proto::v1::{Error, Job, PendingEvent};
 
 use super::Forwarder;
 use super::peer_requests::{unexpected, with_deadline};
 
+/// How long one leader may take, beyond the wait for a job's end. A leader that has gone silent is replaced meanwhile.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+
 impl Forwarder {
+    /// Describes or cancels a job.
+    ///
+    /// # Errors
+    ///
+    /// The leader's error, or a transient one if no leader responds within `timeout`.
+    pub async fn job(&self, query: JobQuery, timeout: Duration) -> Result<Job, Error> {
+        let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
+        let attempt = |leader, _| self.job_at(leader, partition, query.clone()).boxed();
+        self.retry_at_leader(partition, timeout, attempt).await
+    }
+
+    async fn job_at(&self, leader: NodeId, partition: PartitionId, query: JobQuery) -> Result<Job, Error> {
+        let timeout = ATTEMPT_TIMEOUT + Duration::from_millis(query.wait_ms.into());
+        if leader == self.inner.links.me().id {
+            return with_deadline(Instant::now() + timeout, self.inner.shards.job(query)).await;
+        }
+        let request = DeliverReply { job: Some(query), ..DeliverReply::default() };
+        let response = self.inner.links.request(leader, Lane::Deliver, vec![request.encode_to_vec().into()], timeout);
+        let response = response.await.map_err(|_| no_owner(partition))?;
+        match ControlResponse::decode(response).ok().and_then(|response| response.response) {
+            Some(Response::Job(job)) => Ok(job),
+            Some(Response::Error(error)) => Err(error),
+            _ => Err(unexpected()),
+        }
+    }
+
     /// Lists a group's running and retrying events in one partition.
     ///
     /// # Errors

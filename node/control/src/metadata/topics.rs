@@ -2,6 +2,7 @@
 
 mod dry_run;
 mod groups;
+mod jobs;
 mod pending;
 mod retry;
 mod seek;
@@ -25,8 +26,8 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
-    ConfigureTopic, CreateTopic, DeleteTopic, ObserverRecord, ObserverStat, PartitionStat, PendingQuery, Settle,
-    TopicRecord, TruncatePartition,
+    AskTicket, ConfigureTopic, CreateTopic, DeleteTopic, JobQuery, KeyQuery, ObserverRecord, ObserverStat,
+    PartitionStat, PendingQuery, Settle, TopicRecord, TruncatePartition,
 };
 use weft_proto::v1::{self, ErrorCode};
 
@@ -64,6 +65,12 @@ pub trait PartitionOwners: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<u64, v1::Error>>;
     /// Lists a group's running and retrying events at their partition's leader.
     fn pending_events(&self, query: PendingQuery) -> BoxFuture<'_, Result<Vec<v1::PendingEvent>, v1::Error>>;
+    /// Describes or cancels a job at its partition's leader.
+    fn job(&self, query: JobQuery) -> BoxFuture<'_, Result<v1::Job, v1::Error>>;
+    /// Describes or cancels a delayed event at its partition's leader.
+    fn ticket<'a>(&'a self, caller: &'a Caller, query: AskTicket) -> BoxFuture<'a, Result<v1::Ticket, v1::Error>>;
+    /// Looks up a key at its partition's leader.
+    fn get_key(&self, query: KeyQuery) -> BoxFuture<'_, Result<v1::GetKeyResponse, v1::Error>>;
     /// Deletes the oldest events of a partition at its leader.
     fn truncate(&self, request: TruncatePartition) -> BoxFuture<'_, Result<v1::TruncatedPartition, v1::Error>>;
     /// Returns the batch that holds an offset below the partition's end. If the event was removed, returns a later batch or `None`.
@@ -105,6 +112,18 @@ impl PartitionOwners for Forwarder {
 
     fn pending_events(&self, query: PendingQuery) -> BoxFuture<'_, Result<Vec<v1::PendingEvent>, v1::Error>> {
         Box::pin(Forwarder::pending_events(self, query, STATS_TIMEOUT))
+    }
+
+    fn job(&self, query: JobQuery) -> BoxFuture<'_, Result<v1::Job, v1::Error>> {
+        Box::pin(Forwarder::job(self, query, CHANGE_TIMEOUT))
+    }
+
+    fn ticket<'a>(&'a self, caller: &'a Caller, query: AskTicket) -> BoxFuture<'a, Result<v1::Ticket, v1::Error>> {
+        Box::pin(Forwarder::ticket(self, caller, query, CHANGE_TIMEOUT))
+    }
+
+    fn get_key(&self, query: KeyQuery) -> BoxFuture<'_, Result<v1::GetKeyResponse, v1::Error>> {
+        Box::pin(Forwarder::get_key(self, query, CHANGE_TIMEOUT))
     }
 
     fn truncate(&self, request: TruncatePartition) -> BoxFuture<'_, Result<v1::TruncatedPartition, v1::Error>> {

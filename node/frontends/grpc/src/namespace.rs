@@ -47,7 +47,7 @@ namespaced! {
     DeleteGroupRequest DeleteKafkaGroupRequest DeleteSchemaRequest DeleteTopicRequest DeregisterInstanceRequest
     DescribeFlowRequest DescribeGroupRequest DescribeKafkaGroupRequest DescribeSchemaRequest DescribeServiceRequest
     DescribeSlotsRequest DescribeTopicRequest GetKeyRequest GetTrafficRequest ListDecisionsRequest
-    ListDelayedEventsRequest ListFailedCallsRequest ListGroupsRequest ListHandlersRequest ListKafkaGroupsRequest
+    JobRequest ListDelayedEventsRequest ListFailedCallsRequest ListGroupsRequest ListHandlersRequest ListKafkaGroupsRequest
     ListKafkaTransactionsRequest ListPendingEventsRequest ListSchedulesRequest ListSchemasRequest
     ListServicesRequest ListTopicsRequest PauseScheduleRequest PublishRequest RegisterInstanceRequest RequestEvent
     ScheduleRequest SeekGroupRequest SetKafkaGroupOffsetsRequest SetSchemaRequest SettleEventsRequest

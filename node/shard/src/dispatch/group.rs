@@ -4,6 +4,7 @@ mod ack_publish;
 mod claims;
 mod damage;
 mod frames;
+mod jobs;
 mod operator;
 mod permits;
 mod redelivery_log;
@@ -28,7 +29,7 @@ use weft_cluster_events::rejections;
 use weft_cluster_events::shard::{PendingRetry, RESULT_BYTES_MAX};
 use weft_proto::internal::v1::deliver_response::Frame;
 use weft_proto::internal::v1::{ParkedEvent, WorkResult};
-use weft_proto::v1::{self, AckRefusal, ErrorCode};
+use weft_proto::v1::{self, AckRefusal, ErrorCode, JobState};
 use weft_telemetry::GaugeGuard;
 
 use self::permits::PermitClient;
@@ -410,6 +411,11 @@ impl DispatchTask {
             Message::Credit { consumer, events } => Input::Credit { consumer, events },
             Message::ByteCredit { consumer, bytes } => Input::ByteCredit { consumer, bytes },
             Message::Ack { consumer, ranges, result, reply } => {
+                if let Err(error) = self.check_result_capacity(&ranges, &result) {
+                    let _ = reply.send(vec![AckRefusal { range: None, error: Some(error) }]);
+                    // Backpressure must not use up an event's deliveries while its consumer retries.
+                    return self.input(Input::Extend { consumer, ranges });
+                }
                 self.tokens += 1;
                 self.replies.insert(self.tokens, (consumer, result, reply));
                 Input::Ack { consumer, token: self.tokens, ranges }
@@ -419,7 +425,7 @@ impl DispatchTask {
             Message::Extend { consumer, ranges } => Input::Extend { consumer, ranges },
             Message::Skip { partition, ranges, reply } => {
                 let range = |(first, last)| ProposedRange { partition, first, last };
-                return self.round.add(ranges.into_iter().map(range).collect(), Vec::new(), reply);
+                return self.round.end(ranges.into_iter().map(range).collect(), JobState::Ended, reply);
             }
             Message::Redeliver { partition, ranges, reply } => {
                 let waiting = self.pending_redeliveries(partition, &ranges);
@@ -427,6 +433,12 @@ impl DispatchTask {
             }
             Message::Operate(request) => return self.operate(request),
             Message::ListRunning { partition, reply } => return drop(reply.send(self.core.running(partition))),
+            Message::FindRunning { partition, offset, reply } => {
+                // The request may have timed out.
+                let _ = reply.send(self.core.running_attempt(partition, offset));
+                return;
+            }
+            Message::Cancel { partition, offset, reply } => return self.cancel(partition, offset, reply),
             Message::Seek { partition, offset, reply } => return self.round.seek(partition, offset, reply),
         };
         self.input(input);
@@ -507,7 +519,8 @@ impl DispatchTask {
         loop {
             while let Some((partition, offset, failures)) = self.redelivered.pop_front() {
                 let Some(event) = self.event(partition, offset).await? else {
-                    self.pass(vec![ProposedRange { partition, first: offset, last: offset }]);
+                    let deleted = ProposedRange { partition, first: offset, last: offset };
+                    self.round.end(vec![deleted], JobState::Ended, oneshot::channel().0);
                     continue;
                 };
                 let bytes = u32::try_from(event.bytes.len()).unwrap_or(u32::MAX);
@@ -541,12 +554,15 @@ impl DispatchTask {
                     Effect::Skip { propose } => {
                         let events = propose.iter().map(|range| range.last - range.first + 1).sum();
                         self.replica.shared.metrics.skipped.inc_by(events);
-                        self.pass(propose);
+                        self.round.add(propose, Vec::new(), oneshot::channel().0);
                     }
-                    Effect::SkipDeleted { propose } => self.pass(propose),
+                    Effect::SkipDeleted { propose } => self.round.end(propose, JobState::Ended, oneshot::channel().0),
                     Effect::Failed { partition, offset, failures, reason } => {
-                        let key = (self.group, partition, offset);
-                        self.replica.dispatchers.last_errors.lock().record(key, failures.count, reason);
+                        // A postponement has no reason, and keeps that of the last failure.
+                        if !reason.is_empty() {
+                            let key = (self.group, partition, offset);
+                            self.replica.dispatchers.last_errors.lock().record(key, failures.count, reason);
+                        }
                         self.round.failed(partition, offset, failures, now);
                     }
                     Effect::Park { partition, offset, failures, reason } => {
@@ -567,17 +583,13 @@ impl DispatchTask {
         }
     }
 
-    /// Proposes acks that need no response.
-    fn pass(&mut self, propose: Vec<ProposedRange>) {
-        self.round.add(propose, Vec::new(), oneshot::channel().0);
-    }
-
     /// Attaches an ack's result to the events whose publishers are waiting. A handler's result may exceed the limit,
     /// because it also serves as a reply. The publishers then receive only its length.
     fn record_result(&mut self, acked: &[ProposedRange], result: &Bytes) {
         if result.is_empty() {
             return;
         }
+        self.keep_result(acked, result);
         let state = self.replica.state();
         for range in acked {
             let id = PartitionId { topic: self.topic, index: range.partition };

@@ -5,6 +5,7 @@ mod events;
 mod flow;
 mod group;
 mod handover;
+mod jobs;
 mod outputs;
 mod pending;
 mod redrive;
@@ -199,6 +200,18 @@ enum Message {
     ListRunning {
         partition: u32,
         reply: oneshot::Sender<RunningEvents>,
+    },
+    /// Requests the number of a job's running delivery.
+    FindRunning {
+        partition: u32,
+        offset: u64,
+        reply: oneshot::Sender<Option<u32>>,
+    },
+    /// Cancels a job. The reply follows the commit of its end, whichever that is.
+    Cancel {
+        partition: u32,
+        offset: u64,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
     },
     /// Moves the group's cursor to `offset`.
     Seek {
@@ -490,10 +503,12 @@ fn message(
         }
         deliver_request::Frame::Nack(frame) => {
             let reason = truncate_reason(frame.reason);
-            let verdict = match (frame.release, frame.park) {
-                (true, _) => Verdict::Release,
-                (_, true) => Verdict::Park(reason),
-                _ => Verdict::Retry(Duration::from_millis(u64::from(frame.delay_ms)), reason),
+            let delay = Duration::from_millis(u64::from(frame.delay_ms));
+            let verdict = match (frame.release, frame.postpone, frame.park) {
+                (true, ..) => Verdict::Release,
+                (_, true, _) => Verdict::Postpone(delay),
+                (.., true) => Verdict::Park(reason),
+                _ => Verdict::Retry(delay, reason),
             };
             Message::Nack { consumer, ranges: ranges(frame.ranges), verdict }
         }

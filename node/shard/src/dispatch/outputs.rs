@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::Millis;
 use weft_cluster_events::outputs::{OutputPacker, packed_bytes_max};
-use weft_proto::internal::v1::{OutputBatch, Range, RoutedAck};
+use weft_proto::internal::v1::{OutputBatch, Range, RoutedAck, RoutedOutput};
 use weft_proto::v1::{AckRefusal, Error, ErrorCode, OffsetRange};
 
 /// The size of outputs at which a round is full, in bytes. One frame can exceed it, and the command still fits a log entry.
@@ -62,6 +62,12 @@ impl RoundOutputs {
                 _ => inputs.push(Range { first: range.first, last: range.last }),
             }
         }
+    }
+
+    /// Adds the result of a job whose ack is in the round. A repeated ack only writes its key again, so it needs no guard.
+    pub(super) fn add_result(&mut self, partition: u32, result: RoutedOutput, now: Millis) {
+        self.bytes += packed_bytes_max(std::slice::from_ref(&result));
+        self.parts.entry(partition).or_default().0.push(result, now);
     }
 
     /// Sends a response when the round has ended, or immediately if none of its acks is in the round.

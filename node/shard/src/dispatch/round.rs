@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Epoch, GroupId, TopicId};
 use weft_cluster_events::delivery::{Failures, HeldDelivery, ProposedRange, REDELIVERED_MAX};
 use weft_cluster_events::rejections;
-use weft_proto::internal::v1::{AckCommand, FailedEvent, Handover, ParkedEvent, Range, WorkResult};
-use weft_proto::v1::{AckRefusal, Error, ErrorCode};
+use weft_proto::internal::v1::{AckCommand, FailedEvent, Handover, JobEnd, JobEnds, ParkedEvent, Range, WorkResult};
+use weft_proto::v1::{AckRefusal, Error, ErrorCode, JobState};
 
 use super::super::queue::{Ack, Work};
 use super::super::replica::ShardReplica;
@@ -38,6 +39,8 @@ pub(super) struct PartitionResults {
     failed: BTreeMap<u64, FailedEvent>,
     parked: Vec<ParkedEvent>,
     expired: Vec<(u64, u64)>,
+    /// The parts of `ranges` that no consumer has done.
+    ends: Vec<JobEnd>,
     results: Vec<WorkResult>,
     /// The offset to move the cursor to, regardless of earlier acks.
     pub(super) seek: Option<u64>,
@@ -80,6 +83,14 @@ impl Round {
             add(&mut part.ranges, first, last);
         }
         self.replies.push((reply, refused));
+    }
+
+    /// Adds acks that end jobs without a consumer.
+    pub(super) fn end(&mut self, jobs: Vec<ProposedRange>, state: JobState, reply: oneshot::Sender<Vec<AckRefusal>>) {
+        for &ProposedRange { partition, first, last } in &jobs {
+            self.part(partition).ends.push(JobEnd { first, last, state: state.into() });
+        }
+        self.add(jobs, Vec::new(), reply);
     }
 
     /// Counts this round's redeliveries, by partition.
@@ -169,6 +180,7 @@ impl Round {
         epoch: Epoch,
     ) -> RoundOutcome {
         let mut round_outputs = self.outputs;
+        let records_ends = replica.shared.view().registry.supports(Feature::JobStates);
         let commands = self.parts.into_iter().map(|(partition, mut part)| {
             let replica = &replica;
             let (outputs, output_inputs) = round_outputs.take(partition);
@@ -190,6 +202,7 @@ impl Round {
                     results: std::mem::take(&mut part.results),
                     seek: part.seek,
                     handover: part.handover.take(),
+                    ends: records_ends.then(|| JobEnds { ranges: std::mem::take(&mut part.ends), known_from: 0 }),
                 };
                 // Once committed, dead-lettered and expired events count as acked.
                 let expired = std::mem::take(&mut part.expired);

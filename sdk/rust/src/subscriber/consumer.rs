@@ -645,6 +645,11 @@ impl Handle {
         self.refuse(NackKind::Park { reason: reason.into() });
     }
 
+    /// Has the event redelivered after `delay`, at most a day, without using an attempt. Later events of its key wait for it.
+    pub fn postpone(&self, delay: Duration) {
+        self.refuse(NackKind::Postpone { delay_ms: u32::try_from(delay.as_millis()).unwrap_or(u32::MAX) });
+    }
+
     pub(super) fn refuse(&self, verdict: NackKind) {
         let shared = &self.delivery.shared;
         if self.delivery.claim() {

@@ -205,6 +205,7 @@ impl ConsumerStream {
         match response.frame {
             Some(Frame::Deliveries(frame)) => state.deliver(frame.deliveries, Instant::now()),
             Some(Frame::Epoch(frame)) => state.epoch(&frame),
+            Some(Frame::Cancelled(job)) => state.cancel((job.partition, job.offset)),
             Some(Frame::Ack(answer)) => return Ok(state.handle_ack_answer(answer)),
             Some(Frame::Opened(opened)) => {
                 let settings = opened.group.and_then(|group| group.settings).unwrap_or_default();

@@ -33,6 +33,11 @@ pub enum Settlement {
         /// The reason, or empty.
         reason: String,
     },
+    /// The event was postponed.
+    Postponed {
+        /// The time until its next delivery.
+        delay: Duration,
+    },
     /// The event was dead-lettered.
     Parked {
         /// The reason, or empty.
@@ -96,6 +101,9 @@ impl FakeDelivery {
                 Frame::AckPublish(frame) => {
                     let outputs = frame.acks.into_iter().flat_map(|ack| ack.outputs).collect();
                     (frame.request_id, Settlement::Acked { result: Bytes::new(), outputs })
+                }
+                Frame::Nack(nack) if nack.postpone => {
+                    return Some(Settlement::Postponed { delay: Duration::from_millis(nack.delay_ms.into()) });
                 }
                 Frame::Nack(nack) if nack.park => return Some(Settlement::Parked { reason: nack.reason }),
                 Frame::Nack(nack) => {

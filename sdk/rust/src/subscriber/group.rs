@@ -56,6 +56,9 @@ pub(super) enum NackKind {
     Park {
         reason: String,
     },
+    Postpone {
+        delay_ms: u32,
+    },
     /// The application has not seen the event, so no failure is counted.
     Release,
 }
@@ -192,6 +195,14 @@ impl ConsumerState {
 
         // Keeping a delivery restarts its ack deadline, which would delay the redelivery of one that nobody processes.
         self.nack_abandoned(|id| id.partition == frame.partition, Duration::from_millis(1));
+    }
+
+    /// Voids the delivery of a cancelled job. Its ack only frees its place in the window.
+    pub(super) fn cancel(&mut self, position: (u32, u64)) {
+        for id in self.leases.remove_if(|id, _| id.position() == position) {
+            self.ack(id, Bytes::new(), None);
+        }
+        self.queue.retain(|waiting| self.leases.holds(waiting.lease));
     }
 
     fn nack_abandoned(&mut self, is_selected: impl Fn(DeliveryId) -> bool, delay: Duration) {
@@ -381,6 +392,9 @@ impl ConsumerState {
                 NackKind::Release => NackFrame { ranges, release: true, ..NackFrame::default() },
                 NackKind::Redeliver { delay_ms, reason } => {
                     NackFrame { ranges, delay_ms, reason, ..NackFrame::default() }
+                }
+                NackKind::Postpone { delay_ms } => {
+                    NackFrame { ranges, delay_ms, postpone: true, ..NackFrame::default() }
                 }
                 NackKind::Park { reason } => NackFrame { ranges, park: true, reason, ..NackFrame::default() },
             }));

@@ -215,6 +215,20 @@ impl Topics for FakeService {
         Err(Status::unimplemented("groups stay where they are"))
     }
 
+    async fn describe_job(
+        &self,
+        _: Request<weft_proto::v1::JobRequest>,
+    ) -> Result<Response<weft_proto::v1::Job>, Status> {
+        Err(Status::unimplemented("jobs are not recorded"))
+    }
+
+    async fn cancel_job(
+        &self,
+        _: Request<weft_proto::v1::JobRequest>,
+    ) -> Result<Response<weft_proto::v1::Job>, Status> {
+        Err(Status::unimplemented("jobs are not recorded"))
+    }
+
     async fn list_pending_events(
         &self,
         _: Request<ListPendingEventsRequest>,

@@ -296,6 +296,7 @@ impl TopicBuilder<'_> {
             rate_limit: dice.maybe(1..100),
             rate_period_ms: dice.maybe(1_000..100_000),
             fair_header: dice.flip().then(|| "tenant".to_owned()),
+            keep_results_ms: None,
         };
         self.client.groups().create(self.name, "idle", dice.pick(&[StartAt::Earliest, StartAt::Now]), settings).await?;
         let mut ranges = Vec::new();

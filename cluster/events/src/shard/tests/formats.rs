@@ -107,6 +107,7 @@ fn snapshot_manifests_do_not_change() {
         missed: 0,
         handover: Vec::new(),
         permitted_ms: 0,
+        ends: None,
     };
     let partition = PartitionState {
         topic: 1,

@@ -176,6 +176,7 @@ impl TopicAdmin {
                 );
                 return Err(error(ErrorCode::FailedPrecondition, message));
             }
+            self.prepare_results(record, &name, settings.as_ref()).await?;
             let command = CreateGroup { topic: record.id, name, start, settings, ack_deadline_ms: 0, owner };
             match self.store.change(caller, Command::CreateGroup(command)).await? {
                 Outcome::Group(made) => Ok(group(&made, record)),
@@ -219,6 +220,7 @@ impl TopicAdmin {
                 }
                 add_default_backoff(changes, &stored);
             }
+            self.prepare_results(record, &name, settings.as_ref()).await?;
             let command = ConfigureGroup { topic: record.id, name, settings };
             match self.store.change(caller, Command::ConfigureGroup(command)).await? {
                 Outcome::Group(changed) => Ok(group(&changed, record)),

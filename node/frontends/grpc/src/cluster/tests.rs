@@ -90,6 +90,22 @@ impl PartitionOwners for Fake {
         Box::pin(async { Ok(None) })
     }
 
+    fn job(&self, _: weft_proto::internal::v1::JobQuery) -> BoxFuture<'_, Result<v1::Job, v1::Error>> {
+        unreachable!("the simulator tests jobs")
+    }
+
+    fn ticket<'a>(
+        &'a self,
+        _: &'a Caller,
+        _: weft_proto::internal::v1::AskTicket,
+    ) -> BoxFuture<'a, Result<v1::Ticket, v1::Error>> {
+        unreachable!("the simulator tests jobs")
+    }
+
+    fn get_key(&self, _: weft_proto::internal::v1::KeyQuery) -> BoxFuture<'_, Result<v1::GetKeyResponse, v1::Error>> {
+        unreachable!("the simulator tests jobs")
+    }
+
     fn pending_events(&self, _: PendingQuery) -> BoxFuture<'_, Result<Vec<v1::PendingEvent>, v1::Error>> {
         Box::pin(async { Ok(Vec::new()) })
     }

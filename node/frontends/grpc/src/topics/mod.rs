@@ -110,6 +110,16 @@ impl topics_server::Topics for TopicsService {
         Ok(Response::new(v1::SeekGroupResponse { positions }))
     }
 
+    async fn describe_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::Job> {
+        let request = namespace::resolved(request);
+        self.0.describe_job(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn cancel_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::Job> {
+        let request = namespace::resolved(request);
+        self.0.cancel_job(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
     async fn list_pending_events(
         &self,
         request: Request<v1::ListPendingEventsRequest>,

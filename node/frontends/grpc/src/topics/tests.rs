@@ -43,6 +43,22 @@ impl PartitionOwners for FakeOwners {
     }
 
     /// Each partition has the pending events 5 and 8.
+    fn job(&self, _: weft_proto::internal::v1::JobQuery) -> BoxFuture<'_, Result<v1::Job, v1::Error>> {
+        unreachable!("the simulator tests jobs")
+    }
+
+    fn ticket<'a>(
+        &'a self,
+        _: &'a Caller,
+        _: weft_proto::internal::v1::AskTicket,
+    ) -> BoxFuture<'a, Result<v1::Ticket, v1::Error>> {
+        unreachable!("the simulator tests jobs")
+    }
+
+    fn get_key(&self, _: weft_proto::internal::v1::KeyQuery) -> BoxFuture<'_, Result<v1::GetKeyResponse, v1::Error>> {
+        unreachable!("the simulator tests jobs")
+    }
+
     fn pending_events(&self, query: PendingQuery) -> BoxFuture<'_, Result<Vec<v1::PendingEvent>, v1::Error>> {
         let offsets = [5, 8].into_iter().filter(|offset| *offset >= query.from_offset).take(query.events_max as usize);
         let event = |offset| v1::PendingEvent { partition: query.partition, offset, ..Default::default() };

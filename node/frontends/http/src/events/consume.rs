@@ -243,6 +243,9 @@ pub(super) struct Nack {
     /// Dead-letters the events instead of redelivering them.
     #[serde(default)]
     park: bool,
+    /// Redelivers the events after `delay` without using an attempt.
+    #[serde(default)]
+    postpone: bool,
 }
 
 impl Nack {
@@ -250,7 +253,7 @@ impl Nack {
     pub(super) fn frame(&self, ranges: Vec<OffsetRange>) -> NackFrame {
         let delay_ms = self.delay.map_or(0, |delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX));
         let reason = self.reason[..self.reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
-        NackFrame { ranges, delay_ms, reason, park: self.park, ..NackFrame::default() }
+        NackFrame { ranges, delay_ms, reason, park: self.park, postpone: self.postpone, ..NackFrame::default() }
     }
 }
 

@@ -82,7 +82,7 @@ impl DispatchTask {
         self.input(Input::Tick);
     }
 
-    fn check_output_capacity(&self) -> Result<(), Error> {
+    pub(super) fn check_output_capacity(&self) -> Result<(), Error> {
         let shared = &self.replica.shared;
         let view = shared.view();
         if shared.storage.full() || !view.majority_has_disk_space(self.replica.shard) {
