@@ -113,6 +113,11 @@ impl Consumers {
         self.free
     }
 
+    /// Returns the number of events that can be sent to one consumer.
+    pub(super) fn free_of(&self, id: ConsumerId) -> u64 {
+        self.all.get(&id).map_or(0, Consumer::free)
+    }
+
     /// Returns `preferred` if it is eligible and no eligible consumer has fewer unsettled events, and otherwise the
     /// first eligible one.
     pub(super) fn choose(&self, preferred: Option<ConsumerId>) -> Option<ConsumerId> {

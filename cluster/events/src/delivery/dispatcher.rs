@@ -13,10 +13,11 @@ use weft_cluster_base::ids::{Epoch, PartitionId};
 pub use self::jobs::Cancellation;
 use super::consumers::Consumers;
 use super::holds::KeyHolds;
+use super::isolation::Isolation;
 use super::queues::{Queues, ReadyEvent};
 use super::ranges::{AckResult, merged};
 use super::timers::{EventPosition, Timers};
-use super::window::{Phase, Window};
+use super::window::{Blame, Phase, Window};
 use super::{
     Config, ConsumerId, Effect, EventSummary, Failures, Holder, Input, NACK_DELAY_MAX, OffsetRange, ProposedRange,
     REDRIVE_OFFSETS_FROM, RefusalReason, Verdict,
@@ -29,8 +30,7 @@ pub struct Dispatcher {
     epoch: Epoch,
     windows: BTreeMap<u32, Window>,
     consumers: Consumers,
-    /// The consumers that isolate suspects.
-    isolating: BTreeSet<ConsumerId>,
+    isolation: Isolation,
     /// The consumers that can claim their deliveries.
     holders: BTreeMap<ConsumerId, Holder>,
     /// Whether a leadership transfer is in progress.
@@ -58,7 +58,7 @@ impl Dispatcher {
             windows: BTreeMap::new(),
             // A different seed from that of the timers.
             consumers: Consumers::new(!seed),
-            isolating: BTreeSet::new(),
+            isolation: Isolation::default(),
             holders: BTreeMap::new(),
             is_suspended: false,
             timers: Timers::new(seed),
@@ -97,7 +97,7 @@ impl Dispatcher {
                 self.leave(now, consumer, true, effects);
                 self.consumers.add(consumer, credit, byte_credit);
             }
-            Input::Isolate { consumer } => drop(self.isolating.insert(consumer)),
+            Input::Isolate { consumer, rank } => self.isolation.add(consumer, rank),
             Input::Sole { consumer, range, is_sole } => {
                 for (partition, offset) in self.held(consumer, vec![range]) {
                     self.window(partition).blame(offset).is_sole = is_sole;
@@ -118,11 +118,13 @@ impl Dispatcher {
             Input::Tick => {}
         }
         self.expire(now, effects);
+        self.isolation.replace_stalled_runner(now);
         if self.config.is_limited() {
             self.released += self.dispatch(now, permits, effects);
         } else {
             self.dispatch(now, u64::MAX, effects);
         }
+        self.isolation.await_runner(now, self.config.ack_deadline);
         self.consumers.flush(effects);
         self.request_events(effects);
         let windows = &self.windows;
@@ -132,7 +134,7 @@ impl Dispatcher {
 
     /// Returns the time by which `Input::Tick` is needed.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.next()
+        self.timers.next().into_iter().chain(self.isolation.due()).min()
     }
 
     /// Returns the number of events that are delivered and not settled.
@@ -163,13 +165,12 @@ impl Dispatcher {
 
     /// Whether an event must reach its consumer alone.
     pub fn is_suspect(&self, partition: u32, offset: u64) -> bool {
-        self.config.max_deliveries.is_some()
-            && self.windows.get(&partition).is_some_and(|window| window.is_suspect(offset))
+        self.windows.get(&partition).is_some_and(|window| window.is_suspect(offset))
     }
 
-    /// Whether any event is a suspect. A new dispatcher would know only those on their last attempt.
-    pub fn has_suspects(&self) -> bool {
-        self.config.max_deliveries.is_some() && self.windows.values().any(Window::has_suspects)
+    /// Whether any event was lost with a consumer or by its deadline. A new dispatcher would not know that.
+    pub fn has_losses(&self) -> bool {
+        self.windows.values().any(Window::has_losses)
     }
 
     /// Decides for several acks, each of which must take effect completely or not at all, whether it would. That requires all of its
@@ -236,6 +237,7 @@ impl Dispatcher {
         if self.windows.remove(&partition).is_some() {
             self.timers.forget(partition);
             self.queues.remove(partition);
+            self.isolation.waiting.retain(|place| place.0 != partition);
             self.redeliveries.retain(|place| place.0 != partition);
             self.ready.retain(|(place, _)| place.0 != partition);
         }
@@ -298,7 +300,7 @@ impl Dispatcher {
     /// Forgets a consumer, and returns its events in flight.
     fn remove_consumer(&mut self, consumer: ConsumerId) -> Vec<EventPosition> {
         self.consumers.remove(consumer);
-        self.isolating.remove(&consumer);
+        self.isolation.remove(consumer);
         self.holders.remove(&consumer);
         let mut held = Vec::new();
         for (partition, window) in &self.windows {
@@ -318,17 +320,20 @@ impl Dispatcher {
     /// A delivery ended with a crash or a missed deadline, which another event may have caused.
     fn fail_unanswered(&mut self, now: Instant, place: EventPosition, why: &str, effects: &mut Vec<Effect>) {
         let (partition, offset) = place;
-        let max_deliveries = self.config.max_deliveries;
+        let Config { max_deliveries, backoff, .. } = self.config;
         let window = self.window(partition);
         let blame = *window.blame(offset);
-        window.blame(offset).is_suspect = max_deliveries.is_some();
+        let would_park = max_deliveries.is_some_and(|max| window.failures(offset).saturating_add(1) >= max);
 
-        let would_park = |max| window.failures(offset).saturating_add(1) >= max;
         // A suspect that was not alone was still waiting for its turn in the session.
-        let is_excused = max_deliveries.map(would_park).is_some_and(|would_park| would_park || blame.is_suspect);
-        if is_excused && !blame.is_sole {
+        if !blame.is_sole && (would_park || blame.is_suspect()) {
+            window.blame(offset).losses = Blame::SUSPECT_LOSSES;
             self.return_ready(place);
+        } else if blame.is_suspect() {
+            let roll = self.timers.roll();
+            self.fail(now, place, |failures| backoff.pause(failures.saturating_sub(1), roll), why, effects);
         } else {
+            window.blame(offset).losses += 1;
             self.fail(now, place, |_| Duration::ZERO, why, effects);
         }
     }
@@ -469,7 +474,7 @@ impl Dispatcher {
                         false => (*delay).min(NACK_DELAY_MAX),
                     };
                     let why = if reason.is_empty() { "its consumers gave it back" } else { reason };
-                    self.window(place.0).blame(place.1).is_suspect = false;
+                    self.window(place.0).blame(place.1).losses = 0;
                     self.fail(now, place, wait, why, effects);
                 }
                 Verdict::Park(reason) => {

@@ -42,10 +42,10 @@
 //! so the next leader continues them. After `max_deliveries` failures the event is parked (dead-lettered), which acts
 //! as an ack for its key and for the cursor.
 //!
-//! **Suspects.** A lost consumer or a missed deadline does not show which event is to blame. With `max_deliveries`, the
-//! events in flight become suspects, which the consumer's session passes on one at a time. Such a failure parks an
-//! event only if the session has reported that the client had no other event, from any shard. This applies to consumers
-//! that send [`Input::Isolate`].
+//! **Suspects.** A lost consumer or a missed deadline does not show which event is to blame. An event that is lost in this way
+//! twice, or on its last attempt, becomes a suspect. Suspects go to one consumer, whose session passes them on one at a time. A further
+//! loss counts, and backs off or parks the event, only if the session has reported that the client had no other event, from any shard.
+//! This applies to consumers that send [`Input::Isolate`].
 //!
 //! **Operators.** [`Dispatcher::retry_now`] and [`Dispatcher::park_pending`] act on events without a consumer, also on those that have
 //! failed earlier and are not in the window yet.
@@ -60,6 +60,7 @@ mod consumers;
 mod dispatcher;
 mod epochs;
 mod holds;
+mod isolation;
 mod queues;
 mod ranges;
 mod reservations;
@@ -266,7 +267,11 @@ pub enum Input {
         byte_credit: i64,
     },
     /// A consumer that has just joined isolates suspects and reports `Sole`. For other consumers, every failure is attributed to its event.
-    Isolate { consumer: ConsumerId },
+    Isolate {
+        consumer: ConsumerId,
+        /// The same on all shards. The consumer with the lowest one runs the suspects.
+        rank: u64,
+    },
     /// An event in flight is, or no longer is, the only one that the consumer's client has.
     Sole {
         consumer: ConsumerId,

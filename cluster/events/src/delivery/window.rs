@@ -67,19 +67,25 @@ struct Slot {
 /// An event's part in crashes and missed deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Blame {
-    /// Its last failure was a crash or a missed deadline.
-    pub(super) is_suspect: bool,
+    /// How many of its latest deliveries in a row ended with a crash or a missed deadline, up to [`Blame::SUSPECT_LOSSES`].
+    pub(super) losses: u8,
     /// If the current delivery ends in that way, this event is the cause.
     pub(super) is_sole: bool,
 }
 
 impl Blame {
-    const NONE: Blame = Blame { is_suspect: false, is_sole: false };
+    const NONE: Blame = Blame { losses: 0, is_sole: false };
+    /// One loss is no evidence: a worker that is killed loses all its events.
+    pub(super) const SUSPECT_LOSSES: u8 = 2;
+
+    pub(super) fn is_suspect(self) -> bool {
+        self.losses >= Blame::SUSPECT_LOSSES
+    }
 
     /// The shard's state does not record how an event failed, so it is a suspect if one more failure would park it.
     fn inherited(failures: u32, config: &Config) -> Blame {
         let is_last_attempt = config.max_deliveries.is_some_and(|max| failures.saturating_add(1) >= max);
-        Blame { is_suspect: failures > 0 && is_last_attempt, ..Blame::NONE }
+        Blame { losses: if failures > 0 && is_last_attempt { Blame::SUSPECT_LOSSES } else { 0 }, ..Blame::NONE }
     }
 }
 
@@ -421,13 +427,13 @@ impl Window {
 
     /// Whether an event is a suspect. False if it is not in the window.
     pub(super) fn is_suspect(&self, offset: u64) -> bool {
-        self.find(offset).is_some_and(|slot| slot.blame.is_suspect)
+        self.find(offset).is_some_and(|slot| slot.blame.is_suspect())
     }
 
-    /// Whether a suspect still awaits its outcome.
-    pub(super) fn has_suspects(&self) -> bool {
+    /// Whether an event that was lost still awaits its outcome.
+    pub(super) fn has_losses(&self) -> bool {
         let mut slots = self.redelivered.values().chain(self.aside.values()).chain(&self.slots);
-        slots.any(|slot| slot.blame.is_suspect && !matches!(slot.phase, Phase::Acked | Phase::Committed))
+        slots.any(|slot| slot.blame.losses > 0 && !matches!(slot.phase, Phase::Acked | Phase::Committed))
     }
 
     /// Changes the phase of an event that is in flight or backing off. Its key stays blocked.

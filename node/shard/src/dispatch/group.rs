@@ -41,10 +41,10 @@ use super::{Message, delivery_cost, redrive, wire_range};
 
 /// The maximum number of inputs handled before their effects are executed.
 const INPUTS_PER_TURN: usize = 256;
-/// How long a task without consumers remembers its suspects, for a crashed consumer to restart.
+/// How long a task without consumers remembers which events were lost, for a crashed consumer to restart.
 const SUSPECTS_LINGER: Duration = Duration::from_secs(600);
 
-/// Runs until the epoch is over, or the last consumer has left, its acks are committed and no suspects or reservations are left.
+/// Runs until the epoch is over, or the last consumer has left, its acks are committed and no lost or reserved events are left.
 pub(super) async fn run(
     replica: Arc<ShardReplica>,
     topic: TopicId,
@@ -95,7 +95,7 @@ pub(super) async fn run(
         }
         let is_idle = joined && task.consumers.is_empty() && !acks_run && inputs.is_empty() && messages.is_empty();
         let is_idle = is_idle && !task.core.has_reservations() && task.permits.is_idle();
-        linger_until = (is_idle && task.core.has_suspects())
+        linger_until = (is_idle && task.core.has_losses())
             .then(|| linger_until.unwrap_or_else(|| Instant::now() + SUSPECTS_LINGER));
         if is_idle && linger_until.is_none_or(|until| until <= Instant::now()) {
             // A consumer that joins after this finds the channel closed and starts a new task.
@@ -385,12 +385,12 @@ impl DispatchTask {
 
     fn take(&mut self, message: Message) {
         let input = match message {
-            Message::Join { consumer, credit, byte_credit, isolates_suspects, resumption, frames } => {
+            Message::Join { consumer, credit, byte_credit, isolation_rank, resumption, frames } => {
                 self.consumers.insert(consumer, frames);
                 // The credit comes last, because it starts the deliveries.
                 self.input(Input::Join { consumer, credit: 0, byte_credit });
-                if isolates_suspects {
-                    self.input(Input::Isolate { consumer });
+                if let Some(rank) = isolation_rank {
+                    self.input(Input::Isolate { consumer, rank });
                 }
                 if let Some(resumption) = resumption {
                     self.resume(consumer, resumption);

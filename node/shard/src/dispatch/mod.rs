@@ -121,7 +121,8 @@ enum Message {
         consumer: ConsumerId,
         credit: u64,
         byte_credit: i64,
-        isolates_suspects: bool,
+        /// Set if the consumer isolates suspects.
+        isolation_rank: Option<u64>,
         resumption: Option<Resumption>,
         frames: mpsc::UnboundedSender<Result<deliver_response::Frame, Error>>,
     },
@@ -280,7 +281,7 @@ pub(super) async fn serve(
     let (frames_in, mut frames) = mpsc::unbounded_channel();
     let credit = open.credit;
     let byte_credit = open.room.unwrap_or(i64::MAX);
-    let isolates_suspects = open.isolates_suspects;
+    let isolation_rank = open.isolates_suspects.then_some(open.consumer);
     let mut partitions = open.partitions;
     // The group's task announces the epoch to a holder, together with the result of its claims.
     let resumption = open.holder.map(|holder| Resumption {
@@ -288,7 +289,7 @@ pub(super) async fn serve(
         claims: ranges(open.claims),
         partitions: std::mem::take(&mut partitions),
     });
-    let join = Message::Join { consumer, credit, byte_credit, isolates_suspects, resumption, frames: frames_in };
+    let join = Message::Join { consumer, credit, byte_credit, isolation_rank, resumption, frames: frames_in };
     let inputs = join_group(&replica, topic, group, epoch, join).await?;
     let member_key = (topic, group, consumer);
     let mut membership = Membership { replica: replica.clone(), member_key, inputs, left: false };

@@ -22,7 +22,12 @@ impl Dispatcher {
 
     fn ready_events(&self) -> u64 {
         let queued = self.queues.available(capacity(&self.windows, &self.config));
-        (self.redeliveries.len() + self.ready.len() + queued) as u64
+        (self.redeliveries.len() + self.ready.len() + queued) as u64 + self.deliverable_suspects()
+    }
+
+    fn deliverable_suspects(&self) -> u64 {
+        let credit = self.isolation.runner().map_or(u64::MAX, |runner| self.consumers.free_of(runner));
+        credit.min(self.isolation.waiting.len() as u64)
     }
 
     /// Delivers ready events while consumers have credit, up to `permits` events. Returns the unused permits.
@@ -62,9 +67,16 @@ impl Dispatcher {
                 self.queues.push_back(0, (place, preferred));
                 continue;
             }
-            let consumer = self.consumers.choose(preferred).expect("there is free credit");
+            let consumer = match self.isolation.runner() {
+                Some(runner) if window.is_suspect(place.1) => runner,
+                _ => self.consumers.choose(preferred).expect("there is free credit"),
+            };
+            if self.consumers.free_of(consumer) == 0 {
+                self.isolation.waiting.push_back(place);
+                continue;
+            }
             let (attempt, bytes) = window.deliver(place.1, consumer, deadline);
-            window.blame(place.1).is_sole = !self.isolating.contains(&consumer);
+            window.blame(place.1).is_sole = !self.isolation.contains(consumer);
             self.timers.deadline(deadline, place);
             self.consumers.assign(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
             permits -= 1;
@@ -73,7 +85,8 @@ impl Dispatcher {
     }
 
     fn pop_ready(&mut self) -> Option<ReadyEvent> {
-        let again = self.redeliveries.pop_front().map(|place| (place, None));
+        let suspect = if self.deliverable_suspects() > 0 { self.isolation.pop() } else { None };
+        let again = suspect.or_else(|| self.redeliveries.pop_front()).map(|place| (place, None));
         again.or_else(|| self.queues.pop(capacity(&self.windows, &self.config))).or_else(|| self.ready.pop_front())
     }
 

@@ -73,7 +73,7 @@ impl Dispatcher {
                 if previous != consumer {
                     self.consumers.answered(previous, 1);
                     self.consumers.adopt(consumer);
-                    let is_isolating = self.isolating.contains(&consumer);
+                    let is_isolating = self.isolation.contains(consumer);
                     self.window(range.partition).blame(offset).is_sole = !is_isolating;
                 }
                 self.window(range.partition).set(offset, Phase::InFlight(consumer, deadline));

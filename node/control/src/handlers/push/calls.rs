@@ -125,14 +125,14 @@ impl PushSession<'_> {
 
     /// Takes the events for the next call to `instance`, and restarts the ack deadline of those that have waited.
     ///
-    /// A failed call counts against all of its events. If the group dead-letters events, a redelivered event is therefore sent
-    /// alone, so that a poison event does not use up the deliveries of the others.
+    /// A failed call counts against all of its events. An event that has failed twice, or is on its last attempt, is therefore
+    /// sent alone, so that a poison event does not fail the others again.
     fn take(&mut self, now: Instant, instance: InstanceId, limits: CallLimits) -> Vec<HeldEvent> {
         let fresh = self.ack_deadline() / TICKS_PER_DEADLINE;
         let mut events = Vec::new();
         let mut others = Vec::new();
         let mut bytes = 0;
-        let isolates_retries = self.group_config().max_deliveries.is_some();
+        let alone_from = self.group_config().max_deliveries.map_or(3, |max| max.clamp(2, 3));
         while events.len() < limits.events_max
             && let Some(held) = self.waiting.pop_front()
         {
@@ -141,7 +141,7 @@ impl PushSession<'_> {
                 continue;
             }
             bytes += held.delivery.event.len();
-            let is_alone = isolates_retries && held.delivery.attempt > 1;
+            let is_alone = held.delivery.attempt >= alone_from;
             if (bytes > CALL_BYTES_MAX || is_alone) && !events.is_empty() {
                 self.waiting.push_front(held);
                 break;
