@@ -3,6 +3,7 @@
 //! - [`shard`] is the replicated state of a shard: offsets, producer sequences, cursors, delayed events and the outbox.
 //! - [`forward`] decides which batches the publisher's node sends to a shard leader, and which it retries.
 //! - [`delivery`] assigns a group's events to its consumers, and [`permits`] enforces the group's limits across shards.
+//! - [`session`] passes a consumer's deliveries from all shards to its client, whatever the protocol.
 //! - [`outputs`] packs the events that acks publish, and decides which of them the shard leader sends.
 //! - [`observer_start`] and [`last_events`] resolve where an observer begins to read, and [`range_piece`] cuts the batches of a repair.
 //! - [`read_replica`] chooses the follower that serves the readers of a zone.
@@ -29,5 +30,6 @@ pub mod range_piece;
 pub mod read_replica;
 pub mod rejections;
 pub mod schedule;
+pub mod session;
 pub mod shard;
 pub mod stalls;

@@ -315,6 +315,12 @@ mod tests {
     }
 
     #[test]
+    fn the_opening_of_a_shared_consumer_does_not_change() {
+        let open = weft_proto::internal::v1::DeliverOpen { shares_tokens: true, ..Default::default() };
+        assert_eq!(open.encode_to_vec(), [0xd0, 0x16, 1]);
+    }
+
+    #[test]
     fn pending_event_messages_do_not_change() {
         use weft_proto::internal::v1::{DeliverReply, GroupStat, PendingQuery};
 

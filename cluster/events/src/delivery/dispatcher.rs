@@ -33,6 +33,8 @@ pub struct Dispatcher {
     isolation: Isolation,
     /// The consumers that can claim their deliveries.
     holders: BTreeMap<ConsumerId, Holder>,
+    /// The consumers that may claim each other's deliveries at any time.
+    shared: BTreeSet<ConsumerId>,
     /// Whether a leadership transfer is in progress.
     is_suspended: bool,
     timers: Timers,
@@ -60,6 +62,7 @@ impl Dispatcher {
             consumers: Consumers::new(!seed),
             isolation: Isolation::default(),
             holders: BTreeMap::new(),
+            shared: BTreeSet::new(),
             is_suspended: false,
             timers: Timers::new(seed),
             redeliveries: VecDeque::new(),
@@ -98,6 +101,7 @@ impl Dispatcher {
                 self.consumers.add(consumer, credit, byte_credit);
             }
             Input::Isolate { consumer, rank } => self.isolation.add(consumer, rank),
+            Input::Share { consumer } => drop(self.shared.insert(consumer)),
             Input::Sole { consumer, range, is_sole } => {
                 for (partition, offset) in self.held(consumer, vec![range]) {
                     self.window(partition).blame(offset).is_sole = is_sole;
@@ -302,6 +306,7 @@ impl Dispatcher {
         self.consumers.remove(consumer);
         self.isolation.remove(consumer);
         self.holders.remove(&consumer);
+        self.shared.remove(&consumer);
         let mut held = Vec::new();
         for (partition, window) in &self.windows {
             let own = window.deliveries().filter(|(_, holder, _)| *holder == consumer);

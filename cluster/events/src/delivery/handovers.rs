@@ -196,7 +196,7 @@ fn a_departure_decides_what_counts_as_an_attempt() {
         (Departure::Moving, CLAIM_TIMEOUT, vec![(0, 2), (1, 2)], vec![]),
         (Departure::Lent(vec![]), Duration::ZERO, vec![(0, 1), (1, 1)], vec![]),
         (Departure::Lent(vec![range(0)]), CLAIM_TIMEOUT, vec![(1, 1)], vec![]),
-        (Departure::Lent(vec![range(0), range(1)]), deadline, vec![(0, 2), (1, 2)], vec![0, 1]),
+        (Departure::Lent(vec![range(0), range(1)]), deadline, vec![(0, 2), (1, 2)], vec![]),
     ] {
         let (mut leader, consumer) = Leader::first(ALICE);
         leader.input(Input::Depart { consumer, departure: departure.clone() });
@@ -218,6 +218,21 @@ fn a_token_is_good_at_another_consumer_once_its_own_has_left() {
     let (third, _) = leader.join(Holder { id: 3, stream: 0, uses_tokens: true }, &[], 0);
     assert_eq!(leader.dispatcher.claim_tokens(leader.now, third, vec![range(0), range(1)]), [range(0)]);
     leader.ack(third, 0);
+    assert_eq!((leader.proposed, leader.refused), (vec![0], vec![]));
+}
+
+#[test]
+fn a_token_is_good_at_any_shared_consumer_at_any_time() {
+    let (mut leader, first) = Leader::first(Holder { uses_tokens: true, ..ALICE });
+    let (second, _) = leader.join(Holder { uses_tokens: true, ..BOB }, &[], 0);
+    leader.input(Input::Share { consumer: second });
+    assert_eq!(leader.dispatcher.claim_tokens(leader.now, second, vec![range(0)]), []);
+
+    leader.input(Input::Share { consumer: first });
+    for consumer in [second, first, second] {
+        assert_eq!(leader.dispatcher.claim_tokens(leader.now, consumer, vec![range(0)]), [range(0)]);
+    }
+    leader.ack(second, 0);
     assert_eq!((leader.proposed, leader.refused), (vec![0], vec![]));
 }
 

@@ -111,7 +111,7 @@ pub struct Holder {
     pub id: u64,
     /// Greater for each new stream of the client.
     pub stream: u32,
-    /// Its clients settle deliveries by token, so any other such consumer may claim them.
+    /// Its clients settle deliveries by token, so any other such consumer may claim them once it has left.
     pub uses_tokens: bool,
 }
 
@@ -164,7 +164,8 @@ pub enum Departure {
     Disconnected,
     /// Its node is stopping. Deliveries that it does not claim within [`CLAIM_TIMEOUT`] are repeated, without a failure.
     Moving,
-    /// Clients have the tokens of these deliveries, which stay reserved until their ack deadline. The others are released.
+    /// Clients have the tokens of these deliveries, which stay reserved until their ack deadline, and are then repeated without a
+    /// failure. The others are released.
     Lent(Vec<OffsetRange>),
 }
 
@@ -272,6 +273,8 @@ pub enum Input {
         /// The same on all shards. The consumer with the lowest one runs the suspects.
         rank: u64,
     },
+    /// A consumer that has just joined serves clients that may settle their deliveries through any other such consumer.
+    Share { consumer: ConsumerId },
     /// An event in flight is, or no longer is, the only one that the consumer's client has.
     Sole {
         consumer: ConsumerId,

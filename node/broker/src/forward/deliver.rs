@@ -70,6 +70,8 @@ pub struct ConsumerOptions {
     pub claims: Vec<OffsetRange>,
     /// The name of the handler that the consumer pushes to. Such a consumer does not isolate suspects.
     pub handler: Option<String>,
+    /// Whether the consumer's clients may settle their deliveries through any node.
+    pub shares_tokens: bool,
 }
 
 /// The open delivery streams of one subscriber. Dropping the value aborts them.
@@ -189,6 +191,7 @@ impl Forwarder {
                 spec: spec.clone(),
                 holder: streams.options.holder,
                 handler: streams.options.handler.clone(),
+                shares_tokens: streams.options.shares_tokens,
                 frames: frames_in.clone(),
                 grants,
                 progress,
@@ -335,6 +338,7 @@ struct Leg {
     spec: DeliverySpec,
     holder: Option<DeliveryHolder>,
     handler: Option<String>,
+    shares_tokens: bool,
     frames: mpsc::Sender<(usize, deliver_response::Frame)>,
     grants: Arc<Mutex<Grants>>,
     progress: Arc<Mutex<Progress>>,

@@ -8,12 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::session;
 use weft_proto::internal::v1::deliver_response::Frame;
 use weft_proto::v1::PackedFrame;
 use weft_telemetry::GaugeGuard;
 
 use super::SessionManager;
-use super::credit::CreditSplit;
 use super::decompress::Expansion;
 use crate::forward::{DeliverySpec, DeliveryStreams, end_of};
 
@@ -49,7 +49,7 @@ pub(super) struct ObserverFeed {
 
 /// Returns an observer's initial credit per shard, in bytes.
 pub(super) fn initial_credit(sessions: &SessionManager, shards: usize) -> u64 {
-    CreditSplit::share(shards, prefetch_bytes_max(sessions).min(INITIAL_PREFETCH_BYTES))
+    session::initial_credit(shards, prefetch_bytes_max(sessions).min(INITIAL_PREFETCH_BYTES))
 }
 
 /// Returns an observer's prefetch limit: its share of `events.observers_bytes_max`, capped at

@@ -14,6 +14,7 @@ use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ClientEpochs, Config};
 use weft_cluster_events::observer_start::{start_offset, watch_of};
+use weft_cluster_events::session::{ConsumerSession, FlowControl, WINDOW_MAX, initial_credit};
 use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource, new_group_owner};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::registry::continues_topic;
@@ -25,12 +26,9 @@ use weft_proto::v1::{
     SubscribeRequest, SubscribeResponse, subscribe_request, subscribe_response,
 };
 
-use super::credit::CreditSplit;
 use super::declared::DeclaredSettings;
-use super::demand::Demand;
 use super::feed::{self, ObserverFeed};
 use super::plain_events::PlainEvents;
-use super::prefetch::PrefetchWindow;
 use super::subscription::{Continuity, LeaveReason, Subscription, WholeTopic, check_claims};
 use super::subscription_watch::SubscriptionWatch;
 use super::{PreparedAcks, SessionManager, first_frame};
@@ -42,8 +40,10 @@ const FRAMES_PER_TURN: usize = 64;
 const GROUP_CREDIT_DEFAULT: u64 = 256;
 const OBSERVER_CREDIT_DEFAULT: u64 = 1 << 20;
 /// Maximum initial credit: in events for a group, and in bytes for an observer.
-pub(super) const GROUP_CREDIT_MAX: u64 = 10_000;
+const GROUP_CREDIT_MAX: u64 = WINDOW_MAX as u64;
 const OBSERVER_CREDIT_MAX: u64 = 64 << 20;
+/// The default of `SubscribeOpen.prefetch_bytes`.
+const PREFETCH_BYTES_DEFAULT: u64 = 32 << 20;
 /// The byte allowance that a consumer's shards share, regardless of its credit.
 const GROUP_BYTES: u64 = 4 << 20;
 /// Bounds for each shard's share of `GROUP_BYTES`. Unread deliveries are buffered on this node and on the links, whose
@@ -65,8 +65,27 @@ type PreparedChannel = Option<LocalChannel>;
 /// The requests of a consumer on this node that the client protocol does not have.
 pub(super) struct LocalChannel {
     pub(super) requests: Receiver<LocalRequest>,
-    /// Whether clients share the consumer, and settle its deliveries by token.
-    pub(super) is_shared: bool,
+    pub(super) client: ClientKind,
+}
+
+/// How a consumer's client receives and settles deliveries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientKind {
+    /// It speaks the client protocol.
+    Native,
+    /// It has a connection on which deliveries are pushed, and settles them by token.
+    Streaming,
+    /// It has a connection on which it polls, and settles by token.
+    Polling,
+    /// Many clients without connections of their own poll, and settle by token through any node.
+    Shared,
+}
+
+impl ClientKind {
+    /// Whether the frontend buffers deliveries. Only it then knows which ones clients have, so it leaves by itself when the node stops.
+    fn polls(self) -> bool {
+        matches!(self, ClientKind::Polling | ClientKind::Shared)
+    }
 }
 
 pub(super) enum LocalRequest {
@@ -96,10 +115,10 @@ pub(super) async fn serve<E: ProtocolError>(
     let watch_settings = open.watch_settings;
     let declared = DeclaredSettings::of(&open);
     let ignores_redirect = open.group.is_empty() && (open.ignores_redirect || open.until_end);
-    let is_shared = prepared.as_ref().is_some_and(|channel| channel.is_shared);
-    let _tracked = is_shared.then(|| sessions.inner.shared_consumers.token());
+    let client = prepared.as_ref().map_or(ClientKind::Native, |channel| channel.client);
+    let _tracked = client.polls().then(|| sessions.inner.shared_consumers.token());
     let (mut subscription, mut opened) =
-        open_boxed(sessions, caller.clone(), open, is_shared).await.map_err(E::from_api_error)?;
+        open_boxed(sessions, caller.clone(), open, client).await.map_err(E::from_api_error)?;
     subscription.announces_settings = watch_settings;
     let watch =
         SubscriptionWatch::new(sessions.inner.registry.view(), caller.clone(), &opened, declared, ignores_redirect);
@@ -125,8 +144,7 @@ async fn relay<E: ProtocolError>(
     (mut requests, mut prepared): (impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin, PreparedChannel),
     responses: &Responses<E>,
 ) -> Result<(), E> {
-    // A shared consumer leaves by itself, because only it knows which deliveries its clients have.
-    let leaves_at_stop = !matches!(subscription.continuity, Continuity::Tokens(_));
+    let leaves_at_stop = !prepared.as_ref().is_some_and(|channel| channel.client.polls());
     let namespace = opened.topic.as_ref().map(|topic| topic.namespace.clone()).unwrap_or_default();
     // The client's later frames wait for this, so that they keep their order.
     let mut preparing: Option<BoxFuture<'static, (u64, PreparedAcks)>> = None;
@@ -207,7 +225,6 @@ async fn relay<E: ProtocolError>(
             },
             frame = subscription.deliveries.next(), if subscription.accepts_shard_frames() => match frame {
                 Some((shard, frame)) => {
-                    configure_isolation(sessions, subscription);
                     subscription.on_shard_frame(shard, frame);
                     take_ready(subscription);
                 }
@@ -233,15 +250,6 @@ async fn relay<E: ProtocolError>(
             () = tokio::time::sleep_until(release_at.unwrap_or(opened_by)), if release_at.is_some() => subscription.release(),
             () = watch.changed() => {}
         }
-    }
-}
-
-/// Applies the group's current settings, which can change while a consumer is connected.
-fn configure_isolation(sessions: &SessionManager, subscription: &mut Subscription) {
-    let Some(group) = subscription.group else { return };
-    let view = sessions.inner.forward.view();
-    if let Some(settings) = view.registry.group_by_id(group).and_then(|group| group.settings.as_ref()) {
-        subscription.isolation.configure(settings.max_deliveries(), Config::of(settings).ack_deadline);
     }
 }
 
@@ -296,11 +304,11 @@ fn open_boxed(
     sessions: &SessionManager,
     caller: Caller,
     open: SubscribeOpen,
-    is_shared: bool,
+    client: ClientKind,
 ) -> BoxFuture<'_, Result<(Subscription, SubscribeOpened), Error>> {
     Box::pin(async move {
         let declared = DeclaredSettings::of(&open);
-        let (subscription, mut opened) = open_subscription(sessions, caller.clone(), open, is_shared).await?;
+        let (subscription, mut opened) = open_subscription(sessions, caller.clone(), open, client).await?;
         opened.warnings = declared.warnings(opened.group.as_ref());
         // Older clients, and Thrift's, do not show them.
         opened.warnings.iter().for_each(|warning| tracing::warn!(%caller, "{warning}"));
@@ -312,28 +320,32 @@ fn open_boxed(
 fn continuity(
     open: &mut SubscribeOpen,
     topic: &TopicRecord,
-    (consumer, is_shared): (u64, bool),
+    (consumer, client): (u64, ClientKind),
 ) -> (Continuity, ConsumerOptions) {
     let Some(mut claims) = open.claims.take() else {
         return (Continuity::Epoch, ConsumerOptions::default());
     };
+    let uses_tokens = client != ClientKind::Native;
     let (continuity, id) = match claims.consumer_id {
-        _ if is_shared => (Continuity::Tokens(None), consumer),
+        _ if uses_tokens => (Continuity::Tokens(None), consumer),
         0 => (Continuity::Stream, consumer),
         id => (Continuity::Consumer, id),
     };
     let epochs = ClientEpochs::of(topic);
     claims.ranges.retain(|range| range.partition < topic.partitions);
     claims.ranges.iter_mut().for_each(|range| epochs.decode_range(range));
-    let holder = Some(DeliveryHolder { id, stream: claims.stream, uses_tokens: is_shared });
-    (continuity, ConsumerOptions { holder, claims: claims.ranges, handler: None })
+    let holder = Some(DeliveryHolder { id, stream: claims.stream, uses_tokens });
+    (
+        continuity,
+        ConsumerOptions { holder, claims: claims.ranges, handler: None, shares_tokens: client == ClientKind::Shared },
+    )
 }
 
 async fn open_subscription(
     sessions: &SessionManager,
     caller: Caller,
     mut open: SubscribeOpen,
-    is_shared: bool,
+    client: ClientKind,
 ) -> Result<(Subscription, SubscribeOpened), Error> {
     check_flow_control(&open)?;
     open.claims.as_ref().map_or(Ok(()), check_claims)?;
@@ -352,30 +364,25 @@ async fn open_subscription(
     }
     let group = join(sessions, &caller, &open, &topic).await?;
     sessions.check_group_filter(&open, &group).await?;
-    let window_size = open.window.or((open.prefetch > 0).then_some(open.prefetch));
-    let credit = match (window_size, open.credit) {
-        (None, 0) => GROUP_CREDIT_DEFAULT,
-        (None, credit) => credit.min(GROUP_CREDIT_MAX),
-        (Some(size), _) => size.into(),
+    let flow = flow_control(&open);
+    let credit = match flow {
+        FlowControl::Credit(credit) => credit,
+        FlowControl::Window { events, .. } => events.into(),
     };
     let partitions: BTreeMap<u32, u64> = (0..topic.partitions).map(|index| (index, 0)).collect();
     let spec = spec(sessions, caller, &topic, partitions, Some(GroupId(group.id)), consumer, |shards| {
-        CreditSplit::share(shards, credit)
+        initial_credit(shards, credit)
     });
     let spec = DeliverySpec { name: open.consumer_name.clone(), ..spec };
-    let (continuity, options) = continuity(&mut open, &topic, (consumer, is_shared));
+    let (continuity, options) = continuity(&mut open, &topic, (consumer, client));
     let deliveries = sessions.inner.forward.consume(&spec, options.clone());
-    let ack_deadline_ms = ack_deadline_ms(&group);
-    let ack_deadline = Duration::from_millis(ack_deadline_ms.into());
-    let mut subscription = Subscription::new(deliveries, &spec, credit, ack_deadline, metrics);
+    let config = Config::of(group.settings.as_ref().unwrap_or(&GroupSettings::default()));
+    let session = ConsumerSession::new(config, flow, client == ClientKind::Shared);
+    let mut subscription = Subscription::new(deliveries, &spec, 0, session, metrics);
     subscription.client_epochs = ClientEpochs::of(&topic);
     subscription.whole_topic = Some(WholeTopic::new(&spec, subscription.deliveries.shards()));
-    // Credit has no limit in bytes, so a window that replaces it has none.
-    let window_bytes = if open.prefetch > 0 { open.prefetch_bytes } else { u64::MAX };
-    subscription.window = window_size.map(|size| PrefetchWindow::new(size, window_bytes));
-    subscription.demand = open.window.is_some().then(Demand::default);
+    subscription.is_resizable = open.window.is_some();
     subscription.continuity = continuity;
-    configure_isolation(sessions, &mut subscription);
     subscription.adopt(&options.claims);
     if group.start == StartAt::Now as u32 && is_new(&group, &sessions.inner.forward.view().registry) {
         // A group that starts at "now" starts once every shard has it. An event published before then could be missed.
@@ -384,12 +391,26 @@ async fn open_subscription(
     let opened = SubscribeOpened {
         topic: Some(records::topic(&topic)),
         group: Some(records::group(&group, &topic)),
-        ack_deadline_ms,
+        ack_deadline_ms: u32::try_from(config.ack_deadline.as_millis()).unwrap_or(u32::MAX),
         accepts_outputs: true,
         accepts_window: open.window.is_some(),
         ..SubscribeOpened::default()
     };
     Ok((subscription, opened))
+}
+
+fn flow_control(open: &SubscribeOpen) -> FlowControl {
+    let bytes = match (open.prefetch, open.prefetch_bytes) {
+        // Credit has no limit in bytes, so a window that replaces it has none.
+        (0, _) => u64::MAX,
+        (_, 0) => PREFETCH_BYTES_DEFAULT,
+        (_, bytes) => bytes,
+    };
+    match (open.window.or((open.prefetch > 0).then_some(open.prefetch)), open.credit) {
+        (Some(events), _) => FlowControl::Window { events, bytes },
+        (None, 0) => FlowControl::Credit(GROUP_CREDIT_DEFAULT),
+        (None, credit) => FlowControl::Credit(credit.min(GROUP_CREDIT_MAX)),
+    }
 }
 
 /// Rejects invalid combinations of `credit`, `prefetch` and `plain`.
@@ -438,11 +459,6 @@ async fn find_topic(sessions: &SessionManager, caller: &Caller, open: &Subscribe
         return Err(weft_api::error(ErrorCode::UnknownTopic, message));
     }
     Ok(topic)
-}
-
-fn ack_deadline_ms(group: &GroupRecord) -> u32 {
-    let config = Config::of(group.settings.as_ref().unwrap_or(&GroupSettings::default()));
-    u32::try_from(config.ack_deadline.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Whether the group is so new that some shards may not have it yet. This applies to any join, because the one that
@@ -532,7 +548,8 @@ async fn observe(
     let deletions_from = watch.clone().unwrap_or_default().deletions_from;
     let spec = DeliverySpec { filter: open.filter, name: open.name.clone(), live_from, deletions_from, ..spec };
     let deliveries = sessions.inner.forward.deliver(&spec);
-    let mut subscription = Subscription::new(deliveries, &spec, credit, Duration::ZERO, metrics);
+    let session = ConsumerSession::new(Config::default(), FlowControl::Credit(0), false);
+    let mut subscription = Subscription::new(deliveries, &spec, credit, session, metrics);
     subscription.whole_topic = follows_partitions.then(|| WholeTopic::new(&spec, subscription.deliveries.shards()));
     subscription.compressions = open.compressions;
     subscription.plain = open.plain.then(|| PlainEvents::new(sessions.inner.metrics.unreadable.clone()));
@@ -635,7 +652,7 @@ fn spec(
 
 /// Returns each shard's share of a byte allowance.
 fn share_bytes(shards: usize, bytes: u64) -> u64 {
-    CreditSplit::share(shards, bytes).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX)
+    initial_credit(shards, bytes).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX)
 }
 
 #[cfg(test)]

@@ -217,6 +217,7 @@ impl PushTask {
             holder: Some(DeliveryHolder { id: consumer, stream: 0, uses_tokens: true }),
             claims: Vec::new(),
             handler: Some(handler_name(&redact_webhook(&self.spec.handler.service), &self.spec.handler.method)),
+            shares_tokens: false,
         };
         let streams = shared.forward.consume(&spec, options);
         Box::pin(PushSession::new(self, limits).run(streams)).await;

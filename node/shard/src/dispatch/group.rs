@@ -385,12 +385,15 @@ impl DispatchTask {
 
     fn take(&mut self, message: Message) {
         let input = match message {
-            Message::Join { consumer, credit, byte_credit, isolation_rank, resumption, frames } => {
+            Message::Join { consumer, credit, byte_credit, isolation_rank, shares_tokens, resumption, frames } => {
                 self.consumers.insert(consumer, frames);
                 // The credit comes last, because it starts the deliveries.
                 self.input(Input::Join { consumer, credit: 0, byte_credit });
                 if let Some(rank) = isolation_rank {
                     self.input(Input::Isolate { consumer, rank });
+                }
+                if shares_tokens {
+                    self.input(Input::Share { consumer });
                 }
                 if let Some(resumption) = resumption {
                     self.resume(consumer, resumption);

@@ -123,6 +123,7 @@ enum Message {
         byte_credit: i64,
         /// Set if the consumer isolates suspects.
         isolation_rank: Option<u64>,
+        shares_tokens: bool,
         resumption: Option<Resumption>,
         frames: mpsc::UnboundedSender<Result<deliver_response::Frame, Error>>,
     },
@@ -282,6 +283,7 @@ pub(super) async fn serve(
     let credit = open.credit;
     let byte_credit = open.room.unwrap_or(i64::MAX);
     let isolation_rank = open.isolates_suspects.then_some(open.consumer);
+    let shares_tokens = open.shares_tokens;
     let mut partitions = open.partitions;
     // The group's task announces the epoch to a holder, together with the result of its claims.
     let resumption = open.holder.map(|holder| Resumption {
@@ -289,7 +291,8 @@ pub(super) async fn serve(
         claims: ranges(open.claims),
         partitions: std::mem::take(&mut partitions),
     });
-    let join = Message::Join { consumer, credit, byte_credit, isolation_rank, resumption, frames: frames_in };
+    let join =
+        Message::Join { consumer, credit, byte_credit, isolation_rank, shares_tokens, resumption, frames: frames_in };
     let inputs = join_group(&replica, topic, group, epoch, join).await?;
     let member_key = (topic, group, consumer);
     let mut membership = Membership { replica: replica.clone(), member_key, inputs, left: false };

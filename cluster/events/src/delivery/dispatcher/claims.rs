@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use weft_cluster_base::ids::Epoch;
 
-use super::{CONSUMER_LOST, DEADLINE_PASSED, Dispatcher};
+use super::{CONSUMER_LOST, Dispatcher};
 use crate::delivery::ranges::merged;
 use crate::delivery::reservations::{Reservation, UNCLAIMED};
 use crate::delivery::timers::EventPosition;
@@ -44,8 +44,8 @@ impl Dispatcher {
         kept
     }
 
-    /// Grants a consumer the deliveries whose tokens its client has presented, if they are reserved or from an earlier epoch, and
-    /// returns them.
+    /// Grants a consumer the deliveries whose tokens its client has presented, and returns them. They must be reserved, from an
+    /// earlier epoch, or pass between shared consumers.
     pub fn claim_tokens(&mut self, now: Instant, consumer: ConsumerId, claims: Vec<OffsetRange>) -> Vec<OffsetRange> {
         self.claim(now, consumer, claims, Proof::Token)
     }
@@ -73,8 +73,10 @@ impl Dispatcher {
                 if previous != consumer {
                     self.consumers.answered(previous, 1);
                     self.consumers.adopt(consumer);
-                    let is_isolating = self.isolation.contains(consumer);
-                    self.window(range.partition).blame(offset).is_sole = !is_isolating;
+                    // Between shared consumers, the delivery stays with its client.
+                    if !self.are_shared(previous, consumer) {
+                        self.window(range.partition).blame(offset).is_sole = !self.isolation.contains(consumer);
+                    }
                 }
                 self.window(range.partition).set(offset, Phase::InFlight(consumer, deadline));
                 self.timers.deadline(deadline, place);
@@ -90,10 +92,15 @@ impl Dispatcher {
         };
         match proof {
             Proof::Identity => claimant.succeeds(holder),
+            Proof::Token if previous == consumer || self.are_shared(previous, consumer) => true,
             // An event's deliveries in one epoch share their token, so one of this epoch may be that of an earlier attempt.
             Proof::Token if previous != UNCLAIMED && self.origin(place).0 == self.epoch => false,
             Proof::Token => claimant.uses_tokens && holder.uses_tokens,
         }
+    }
+
+    fn are_shared(&self, first: ConsumerId, second: ConsumerId) -> bool {
+        self.shared.contains(&first) && self.shared.contains(&second)
     }
 
     /// Returns the epoch and dispatch number under which an event in flight was delivered.
@@ -164,7 +171,7 @@ impl Dispatcher {
             let (until, failure) = match departure {
                 Departure::Disconnected => (now + DISCONNECT_TIMEOUT, Some(CONSUMER_LOST)),
                 Departure::Moving => (now + CLAIM_TIMEOUT, None),
-                Departure::Lent(_) if lent.contains(&place) => (deadline, Some(DEADLINE_PASSED)),
+                Departure::Lent(_) if lent.contains(&place) => (deadline, None),
                 Departure::Lent(_) => {
                     self.release(place);
                     continue;

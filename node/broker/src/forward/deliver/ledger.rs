@@ -24,6 +24,8 @@ struct HeldDelivery {
     touched: Instant,
     /// Its nack, without ranges. Leaders do not confirm nacks, so a recent one is repeated.
     nack: Option<Arc<NackFrame>>,
+    /// Whether only the client says that it has the delivery.
+    is_adopted: bool,
 }
 
 struct UnconfirmedAck {
@@ -56,14 +58,20 @@ impl Ledger {
     /// Adds deliveries that the client received elsewhere.
     pub(super) fn adopt(&mut self, range: &OffsetRange, now: Instant) {
         for offset in range.first..=range.last {
-            let held = HeldDelivery { epoch: range.epoch, dispatch: range.dispatch, touched: now, nack: None };
+            let held = HeldDelivery {
+                epoch: range.epoch,
+                dispatch: range.dispatch,
+                touched: now,
+                nack: None,
+                is_adopted: true,
+            };
             self.held.entry((range.partition, offset)).or_insert(held);
         }
     }
 
     pub(super) fn record_deliveries(&mut self, deliveries: &[Delivery], now: Instant) {
         for Delivery { partition, offset, epoch, dispatch, .. } in deliveries {
-            let held = HeldDelivery { epoch: *epoch, dispatch: *dispatch, touched: now, nack: None };
+            let held = HeldDelivery { epoch: *epoch, dispatch: *dispatch, touched: now, nack: None, is_adopted: false };
             self.held.insert((*partition, *offset), held);
         }
     }
@@ -146,6 +154,12 @@ impl Ledger {
             Frame::Ack(sent) if answer.refused.is_empty() => self.remove(&sent.ranges),
             Frame::AckPublish(sent) if answer.refused.is_empty() => {
                 sent.acks.iter().for_each(|ack| self.remove(&ack.ranges));
+            }
+            Frame::Claim(_) => {
+                for range in answer.refused.iter().filter_map(|refusal| refusal.range) {
+                    let positions = (range.partition, range.first)..=(range.partition, range.last);
+                    self.held.extract_if(positions, |_, held| held.is_adopted).for_each(drop);
+                }
             }
             Frame::AckPublish(_) if ack.sends > 1 => answer.refused.iter_mut().for_each(doubt),
             _ => {}

@@ -8,6 +8,7 @@ use parking_lot::MutexGuard;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, PartitionId};
 use weft_cluster_events::delivery::Config;
 use weft_cluster_events::forward::BACKOFF;
@@ -280,6 +281,7 @@ impl Leg {
         DeliverOpen {
             holder: self.holder,
             claims,
+            shares_tokens: self.shares_tokens && self.view.borrow().registry.supports(Feature::ConsumerSessions),
             topic: self.spec.topic.0,
             partitions: progress.next.keys().copied().collect(),
             group: self.spec.group.map_or(0, |group| group.0),

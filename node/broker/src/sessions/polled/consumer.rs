@@ -1,6 +1,6 @@
 //! A polling consumer in a group. Acks return once they are committed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_events::delivery::{join_dispatch, split_dispatch, survives};
+use weft_cluster_events::delivery::{split_dispatch, survives};
+use weft_cluster_events::session::UnsettledDeliveries;
 use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
@@ -24,7 +25,7 @@ use super::prefetched::Prefetched;
 use super::tokens::{self, DeliveryPosition, delivery_position};
 use super::{RESPONSE_BYTES_MAX, SubscriptionOpener};
 use crate::sessions::PreparedAcks;
-use crate::sessions::subscribe::LocalRequest;
+use crate::sessions::subscribe::{ClientKind, LocalRequest};
 
 /// How long a response that is not full waits for more events.
 const GATHER_TIME: Duration = Duration::from_millis(5);
@@ -51,12 +52,10 @@ pub struct PolledConsumer {
     /// hold events back where they cannot be released from here.
     prefetch_limit: u64,
     ack_deadline: Duration,
-    /// Fetched by the client and not settled, with their deadlines.
-    fetched: BTreeMap<DeliveryPosition, Instant>,
+    /// Fetched by the client and not settled.
+    fetched: UnsettledDeliveries,
     /// The number of ack frames sent, which is also the last request ID.
     acks: u64,
-    /// Whether it can claim deliveries whose tokens other nodes have handed out.
-    claims_tokens: bool,
 }
 
 impl PolledConsumer {
@@ -71,16 +70,16 @@ impl PolledConsumer {
         open: SubscribeOpen,
         events_max: usize,
     ) -> BoxFuture<'_, Result<PolledConsumer, Error>> {
-        PolledConsumer::join_for(opener, caller, open, events_max, false)
+        PolledConsumer::join_for(opener, caller, open, events_max, ClientKind::Polling)
     }
 
-    /// Joins a group. `is_shared` is set if several clients use the consumer, without connections of their own.
+    /// Joins a group for a kind of client.
     pub(super) fn join_for(
         opener: &SubscriptionOpener,
         caller: Caller,
         open: SubscribeOpen,
         events_max: usize,
-        is_shared: bool,
+        client: ClientKind,
     ) -> BoxFuture<'_, Result<PolledConsumer, Error>> {
         Box::pin(async move {
             let topic = opener.sessions.topic(&open.namespace, &open.topic).await?;
@@ -90,7 +89,7 @@ impl PolledConsumer {
             let credit = events_max.max(shards.len()) as u64;
 
             let open = SubscribeOpen { credit, claims: Some(Claims::default()), ..open };
-            let (frames, opened) = SessionFrames::open_for(opener, caller, open, is_shared).await?;
+            let (frames, opened) = SessionFrames::open_for(opener, caller, open, client).await?;
             let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());
             Ok(PolledConsumer {
                 topic: opened.topic.map_or(0, |topic| topic.id),
@@ -101,9 +100,8 @@ impl PolledConsumer {
                 credit,
                 prefetch_limit: credit,
                 ack_deadline,
-                fetched: BTreeMap::new(),
+                fetched: UnsettledDeliveries::default(),
                 acks: 0,
-                claims_tokens: is_shared,
             })
         })
     }
@@ -141,8 +139,8 @@ impl PolledConsumer {
 
     /// Leaves the group after the client has vanished. The events that it fetched and did not settle count as failed deliveries.
     pub fn abandon(mut self) {
-        let now = Instant::now();
-        if self.fetched.values().any(|until| *until > now) {
+        self.fetched.expire(Instant::now().into_std());
+        if !self.fetched.is_empty() {
             while let Some(frame) = self.frames.ready() {
                 self.handle_frame(frame);
             }
@@ -164,25 +162,24 @@ impl PolledConsumer {
     }
 
     /// Leaves the group. Clients can settle the events that they have fetched through another node, until their ack deadline.
-    pub(super) async fn lend(mut self) {
-        let lent = tokens::ranges(self.fetched.keys().copied().collect());
-        self.frames.send_local(LocalRequest::Lend(lent)).await;
+    pub fn lend(mut self) {
+        self.frames.lend(self.fetched.ranges());
         self.leave();
     }
 
-    /// Claims those of the deliveries that this consumer has not handed out, if their own consumer has left or their leader has changed.
-    pub(super) async fn claim(&mut self, mut positions: Vec<DeliveryPosition>) -> Result<(), Error> {
-        positions.retain(|position| !self.fetched.contains_key(position));
-        if positions.is_empty() || !self.claims_tokens {
+    /// Claims those of the deliveries that this consumer has not handed out, and waits for the result.
+    async fn claim(&mut self, positions: &[DeliveryPosition]) -> Result<(), Error> {
+        let mut unknown: Vec<_> = positions.iter().copied().map(range_of).collect();
+        unknown.retain(|range| !self.fetched.contains(range));
+        if unknown.is_empty() {
             return Ok(());
         }
         self.acks += 1;
-        self.frames.send_local(LocalRequest::Claim(self.acks, positions.iter().copied().map(range_of).collect())).await;
-        let refused = self.refusals(self.acks).await?.into_iter().filter_map(|refusal| refusal.range);
-        let refused: BTreeSet<_> =
-            refused.map(|it| (it.partition, join_dispatch(it.epoch, it.dispatch), it.first)).collect();
+        self.frames.send_local(LocalRequest::Claim(self.acks, unknown.clone())).await;
+        let refused: Vec<_> = self.refusals(self.acks).await?.into_iter().filter_map(|refusal| refusal.range).collect();
         let until = Instant::now() + self.ack_deadline;
-        self.fetched.extend(positions.into_iter().filter(|it| !refused.contains(it)).map(|position| (position, until)));
+        unknown.iter().for_each(|range| self.fetched.insert(range, 0, until.into_std()));
+        self.fetched.settle(&refused);
         Ok(())
     }
 
@@ -223,7 +220,7 @@ impl PolledConsumer {
             // Drop deliveries that were buffered past their ack deadline, because the leader has taken them back.
             let now = Instant::now();
             self.waiting.retain(|arrived, _| now.duration_since(arrived) < self.ack_deadline);
-            self.fetched.retain(|_, until| *until > now);
+            self.fetched.expire(now.into_std());
             self.prefetch_limit = self.prefetch_limit.max(events_max as u64);
             let more = self.prefetch_limit.saturating_sub(self.credit + self.waiting.len() as u64);
             if more > 0 {
@@ -276,13 +273,13 @@ impl PolledConsumer {
             let mut waited = Vec::new();
             while events.len() < events_max
                 && bytes < RESPONSE_BYTES_MAX
-                && let Some((arrived, delivery)) = self.waiting.pop()
+                && let Some((arrived, delivery)) = self.waiting.pop_beside(events.first())
             {
                 bytes += delivery.event.len();
                 if now.duration_since(arrived) > self.ack_deadline / 10 {
                     waited.push(delivery_position(&delivery));
                 }
-                self.fetched.insert(delivery_position(&delivery), now + self.ack_deadline);
+                self.fetched.insert(&range_of(delivery_position(&delivery)), 0, (now + self.ack_deadline).into_std());
                 events.push(delivery);
             }
             // Extend deliveries that were buffered for long, so that the client gets the full ack deadline.
@@ -295,9 +292,9 @@ impl PolledConsumer {
 
     /// Releases fetched events that never reached a client. Other consumers get them, and no failure is counted.
     pub(crate) async fn release_fetched(&mut self, events: &[Delivery]) {
-        let release = |ranges| Request::Nack(NackFrame { ranges, release: true, ..NackFrame::default() });
-        // An error means that some events are no longer in flight here, so they need no release.
-        let _ = self.update_deliveries(events.iter().map(delivery_position).collect(), release).await;
+        let positions: Vec<_> = events.iter().map(delivery_position).collect();
+        self.fetched.settle(&tokens::ranges(positions.clone()));
+        self.frames.send(release(positions)).await;
     }
 
     /// Returns the time allowed between fetching an event and acking it.
@@ -324,10 +321,8 @@ impl PolledConsumer {
     /// Returns the first rejection. All other events are acked.
     pub fn ack(&mut self, positions: Vec<DeliveryPosition>, result: Bytes) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            for position in &positions {
-                self.fetched.remove(position);
-            }
             let ranges = tokens::ranges(positions);
+            self.fetched.settle(&ranges);
             self.acks += 1;
             let request_id = self.acks;
             self.frames.send(Request::Ack(AckFrame { request_id, ranges, result, continued: false })).await;
@@ -342,7 +337,7 @@ impl PolledConsumer {
     /// Returns the first rejection. The other acks have taken effect, and the events of a rejected one can still be settled.
     pub fn ack_publish(&mut self, acks: PreparedAcks) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let ranges: Vec<OffsetRange> = acks.acks.iter().flat_map(|ack| &ack.ranges).copied().collect();
+            let mut ranges: Vec<OffsetRange> = acks.acks.iter().flat_map(|ack| &ack.ranges).copied().collect();
             self.acks += 1;
             let request_id = self.acks;
             self.frames.send_local(LocalRequest::AckPublish(request_id, acks)).await;
@@ -351,12 +346,8 @@ impl PolledConsumer {
                 let is_retried = |error: &Error| error.retry() == Retry::Same;
                 refused.iter().any(|it| it.range == Some(*range) && it.error.as_ref().is_some_and(is_retried))
             };
-            for range in ranges.iter().filter(|range| !is_postponed(range)) {
-                let epoch = join_dispatch(range.epoch, range.dispatch);
-                for offset in range.first..=range.last {
-                    self.fetched.remove(&(range.partition, epoch, offset));
-                }
-            }
+            ranges.retain(|range| !is_postponed(range));
+            self.fetched.settle(&ranges);
             first_error(refused)
         })
     }
@@ -385,15 +376,16 @@ impl PolledConsumer {
         positions: Vec<DeliveryPosition>,
         request: impl Fn(Vec<OffsetRange>) -> Request,
     ) -> Result<(), Error> {
-        let now = Instant::now();
-        let has = |position: &DeliveryPosition| self.fetched.get(position).is_some_and(|until| *until > now);
-        let (held, gone): (Vec<DeliveryPosition>, Vec<DeliveryPosition>) = positions.into_iter().partition(has);
+        self.fetched.expire(Instant::now().into_std());
+        self.claim(&positions).await?;
+        let (held, gone): (Vec<_>, Vec<_>) =
+            positions.into_iter().partition(|it| self.fetched.contains(&range_of(*it)));
         if !held.is_empty() {
-            let request = request(tokens::ranges(held.clone()));
-            let extended = matches!(request, Request::Extend(_)).then(|| now + self.ack_deadline);
-            for position in held {
-                self.fetched.remove(&position);
-                self.fetched.extend(extended.map(|until| (position, until)));
+            let ranges = tokens::ranges(held);
+            let request = request(ranges.clone());
+            match request {
+                Request::Extend(_) => self.fetched.extend(&ranges, (Instant::now() + self.ack_deadline).into_std()),
+                _ => self.fetched.settle(&ranges),
             }
             self.frames.send(request).await;
         }

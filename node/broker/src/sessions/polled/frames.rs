@@ -6,16 +6,18 @@ use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_host::Tasks;
 use weft_proto::v1::{
-    Error, ErrorCode, SubscribeOpen, SubscribeOpened, SubscribeRequest, SubscribeResponse, subscribe_request,
-    subscribe_response,
+    Error, ErrorCode, OffsetRange, SubscribeOpen, SubscribeOpened, SubscribeRequest, SubscribeResponse,
+    subscribe_request, subscribe_response,
 };
 
 use super::SubscriptionOpener;
 use crate::sessions::RESPONSES_WAITING_MAX;
-use crate::sessions::subscribe::{LocalChannel, LocalRequest};
+use crate::sessions::subscribe::{ClientKind, LocalChannel, LocalRequest};
 
 /// Capacity of the request channel to the session. Each client call sends one or two requests and then waits.
 const REQUESTS_MAX: usize = 4;
+/// Capacity of the channel for local requests: one that awaits its response, and the consumer's last.
+const LOCAL_REQUESTS_MAX: usize = 2;
 /// Capacity of the response channel for an observer whose credit is at most `SMALL_CREDIT_BYTES`. Each response is a
 /// single batch, often of one event, and a frontend writes all buffered responses together.
 const OBSERVER_RESPONSES_MAX: usize = 128;
@@ -56,23 +58,27 @@ impl SessionFrames {
         caller: Caller,
         open: SubscribeOpen,
     ) -> Result<(SessionFrames, SubscribeOpened), Error> {
-        SessionFrames::open_for(opener, caller, open, false).await
+        SessionFrames::open_for(opener, caller, open, ClientKind::Native).await
     }
 
-    /// Opens a session. `is_shared` is set for a consumer whose clients settle its deliveries by token.
-    pub(super) async fn open_for(
+    /// Opens a session for a kind of client.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the subscription cannot be opened.
+    pub async fn open_for(
         opener: &SubscriptionOpener,
         caller: Caller,
         open: SubscribeOpen,
-        is_shared: bool,
+        client: ClientKind,
     ) -> Result<(SessionFrames, SubscribeOpened), Error> {
         let (requests, requests_out) = mpsc::channel(REQUESTS_MAX);
         let is_observer = open.group.is_empty();
         let has_small_credit = is_observer && (1..=SMALL_CREDIT_BYTES).contains(&open.credit);
         let responses_max = if has_small_credit { OBSERVER_RESPONSES_MAX } else { RESPONSES_WAITING_MAX };
         let (responses, responses_out) = mpsc::channel(responses_max);
-        let (prepared, prepared_out) = (!is_observer).then(|| mpsc::channel(1)).unzip();
-        let prepared_out = prepared_out.map(|requests| LocalChannel { requests, is_shared });
+        let (prepared, prepared_out) = (!is_observer).then(|| mpsc::channel(LOCAL_REQUESTS_MAX)).unzip();
+        let prepared_out = prepared_out.map(|requests| LocalChannel { requests, client });
         let sessions = opener.sessions.clone();
         opener.tasks.spawn("polled subscription", async move {
             if let Err(error) =
@@ -121,6 +127,13 @@ impl SessionFrames {
     pub(super) async fn send_local(&mut self, request: LocalRequest) {
         if let Some(prepared) = &self.prepared {
             let _ = prepared.send(request).await;
+        }
+    }
+
+    /// Reports the deliveries that clients have, before the consumer leaves. If the session is stuck, they are repeated instead.
+    pub(super) fn lend(&self, ranges: Vec<OffsetRange>) {
+        if let Some(prepared) = &self.prepared {
+            let _ = prepared.try_send(LocalRequest::Lend(ranges));
         }
     }
 

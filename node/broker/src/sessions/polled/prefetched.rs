@@ -35,8 +35,9 @@ impl Prefetched {
         self.queue.extend(deliveries.into_iter().map(|delivery| (now, delivery)));
     }
 
-    pub(super) fn pop(&mut self) -> Option<(Instant, Delivery)> {
-        self.queue.pop_front()
+    /// Removes the next delivery for a response that begins with `first`. A suspect gets a response of its own.
+    pub(super) fn pop_beside(&mut self, first: Option<&Delivery>) -> Option<(Instant, Delivery)> {
+        self.queue.pop_front_if(|(_, next)| first.is_none_or(|first| !first.suspect && !next.suspect))
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(Instant, &Delivery) -> bool) {
@@ -87,7 +88,7 @@ mod tests {
         assert!(!prefetched.expects_return());
 
         prefetched.restore_order();
-        let order: Vec<u32> = std::iter::from_fn(|| prefetched.pop()).map(|(_, it)| it.partition).collect();
+        let order: Vec<u32> = std::iter::from_fn(|| prefetched.pop_beside(None)).map(|(_, it)| it.partition).collect();
         assert_eq!(order, [2, 1, 0]);
     }
 }

@@ -1,5 +1,5 @@
 //! Consumers for clients without a connection of their own, such as HTTP clients. Each node has one consumer per group, shared by its
-//! clients. Any holder of a delivery's token can settle it.
+//! clients. Any holder of a delivery's token can settle it, through any node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,7 +14,6 @@ use weft_api::checks::SHARED_CONSUMERS_MAX;
 use weft_api::error;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_events::delivery::join_dispatch;
 use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource};
 use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame;
@@ -24,7 +23,7 @@ use super::consumer::PolledConsumer;
 use super::tokens::DeliveryPosition;
 use super::{GroupName, SubscriptionOpener};
 use crate::sessions::PreparedAcks;
-use crate::sessions::subscribe::join;
+use crate::sessions::subscribe::{ClientKind, join};
 
 /// Capacity of a consumer's request queue.
 const REQUESTS_WAITING_MAX: usize = 64;
@@ -138,11 +137,11 @@ impl SharedConsumers {
         })
     }
 
-    /// Settles deliveries that this node has handed out, or a node that has since stopped.
+    /// Settles deliveries that any node has handed out.
     ///
     /// # Errors
     ///
-    /// `FAILED_PRECONDITION` if they are not in flight, or belong to a running node. Returns the first rejection and settles the rest.
+    /// `FAILED_PRECONDITION` if they are not in flight. Returns the first rejection and settles the rest.
     pub fn settle<'a>(
         &'a self,
         caller: &'a Caller,
@@ -154,42 +153,15 @@ impl SharedConsumers {
             let on = Resource::Topic(&group.topic.namespace, &group.topic.name);
             self.inner.opener.sessions.check(caller, Permission::Subscribe, on)?;
             self.inner.opener.sessions.check_group(caller, &group.topic.namespace, &group.topic.name, &group.name)?;
-            let elsewhere = || {
-                let message = format!(
-                    "no client of this node consumes from group {:?}; settle an event at the node that delivered it, within the group's \
-                 ack deadline",
-                    group.name
-                );
-                error(ErrorCode::FailedPrecondition, message)
-            };
-            let requests = if self.may_claim(group, topic) {
-                let GroupName { topic, name } = group.clone();
-                let open = SubscribeOpen {
-                    topic: topic.name,
-                    namespace: topic.namespace,
-                    group: name,
-                    ..SubscribeOpen::default()
-                };
-                self.consumer(&Caller { credential: Credential::Node, ..caller.clone() }, open, 1)?
-            } else {
-                self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?
-            };
-            let elsewhere = || if self.inner.stop.is_cancelled() { consumer_left() } else { elsewhere() };
+            let open = self.inner.opener.open_for_settling(group, topic).await?;
+            let requests = self.consumer(&Caller { credential: Credential::Node, ..caller.clone() }, open, 1)?;
             let (reply, replied) = oneshot::channel();
             requests
                 .send(ConsumerRequest::Settle { topic, positions, action, reply })
                 .await
-                .map_err(|_| elsewhere())?;
-            replied.await.unwrap_or_else(|_| Err(elsewhere()))
+                .map_err(|_| consumer_left())?;
+            replied.await.unwrap_or_else(|_| Err(consumer_left()))
         })
-    }
-
-    /// Whether this node may join a group in order to claim its deliveries. Joining must not create the group.
-    fn may_claim(&self, group: &GroupName, topic: u32) -> bool {
-        let view = self.inner.opener.sessions.inner.forward.view();
-        let registry = &view.registry;
-        registry.topic(&group.topic.namespace, &group.topic.name).is_some_and(|record| record.id == topic)
-            && registry.group(TopicId(topic), &group.name).is_some()
     }
 
     /// Returns the request channel of a group's consumer, and starts the consumer if there is none.
@@ -217,10 +189,11 @@ impl SharedConsumers {
         let stop = self.inner.stop.clone();
         let caller = caller.clone();
         self.inner.opener.tasks.spawn("shared consumer", async move {
-            let (error, inbox, polls) = match PolledConsumer::join_for(&opener, caller, open, events_max, true).await {
-                Ok(consumer) => SharedConsumer { consumer, inbox, polls: VecDeque::new(), stop }.run().await,
-                Err(error) => (error, inbox, VecDeque::new()),
-            };
+            let (error, inbox, polls) =
+                match PolledConsumer::join_for(&opener, caller, open, events_max, ClientKind::Shared).await {
+                    Ok(consumer) => SharedConsumer { consumer, inbox, polls: VecDeque::new(), stop }.run().await,
+                    Err(error) => (error, inbox, VecDeque::new()),
+                };
             fail_requests(&error, inbox, polls);
         });
         groups.insert(group, requests.clone());
@@ -292,7 +265,7 @@ impl SharedConsumer {
             };
             leave_at = Instant::now() + idle;
             let Some(request) = next_request else {
-                self.consumer.lend().await;
+                self.consumer.lend();
                 return (consumer_left(), self.inbox, self.polls);
             };
             match request {
@@ -328,14 +301,6 @@ impl SharedConsumer {
         if topic != self.consumer.topic {
             return Err(error(ErrorCode::FailedPrecondition, "the token belongs to a topic that was deleted"));
         }
-        let mut named = positions.clone();
-        if let SettleAction::AckPublish(prepared) = &action {
-            for range in prepared.acks.iter().flat_map(|ack| &ack.ranges) {
-                let epoch = join_dispatch(range.epoch, range.dispatch);
-                named.extend((range.first..=range.last).map(|offset| (range.partition, epoch, offset)));
-            }
-        }
-        self.consumer.claim(named).await?;
         match action {
             SettleAction::Ack(result) => self.consumer.ack(positions, result).await,
             SettleAction::AckPublish(acks) => self.consumer.ack_publish(acks).await,

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use tokio::time::Instant;
 use weft_api::checks::SUBSCRIPTION_RANGES_MAX;
 use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{RoutedAck, RoutedAcks, deliver_request};
 use weft_proto::v1::{ErrorCode, OffsetRange, Retry};
 
-use super::{PendingAck, Subscription};
+use super::{PendingAck, Subscription, now};
 use crate::sessions::PreparedAcks;
 
 impl Subscription {
@@ -18,6 +17,7 @@ impl Subscription {
         let refused = prepared.refused.iter_mut().filter_map(|refusal| refusal.range.as_mut());
         acked.chain(refused).for_each(|range| self.client_epochs.decode_range(range));
         self.extend_postponed(&prepared);
+        self.claim_tokens(prepared.acks.iter().flat_map(|ack| &ack.ranges));
 
         let mut shards = BTreeMap::<usize, Vec<RoutedAck>>::new();
         for ack in std::mem::take(&mut prepared.acks) {
@@ -36,7 +36,7 @@ impl Subscription {
         let mut parts = BTreeMap::new();
         for (shard, acks) in shards {
             let ranges: Vec<OffsetRange> = acks.iter().flat_map(|ack| &ack.ranges).copied().collect();
-            self.settle(&ranges);
+            self.session.settle(&ranges);
             let frame = deliver_request::Frame::AckPublish(RoutedAcks { request_id: key, acks });
             if self.deliveries.request(shard, frame, ranges.len()) {
                 parts.insert(shard, ranges);
@@ -55,9 +55,7 @@ impl Subscription {
         let retried =
             prepared.refused.iter().filter(|it| it.error.as_ref().is_some_and(|error| error.retry() != Retry::Never));
         let ranges: Vec<OffsetRange> = retried.filter_map(|refusal| refusal.range).collect();
-        if let Some(window) = &mut self.window {
-            window.extend(&ranges, Instant::now() + self.ack_deadline);
-        }
+        self.session.extend(&ranges, now());
         self.extend(ranges);
     }
 }

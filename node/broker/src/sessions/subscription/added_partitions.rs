@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::session::initial_credit;
 use weft_proto::v1::Delivery;
 
-use super::{CreditSplit, DeliverySpec, Subscription};
+use super::{DeliverySpec, Subscription};
 use crate::forward::Forwarder;
 
 /// The state with which a subscriber of a whole topic opens streams for added partitions.
@@ -39,14 +40,13 @@ impl Subscription {
         let view = forward.view();
         let topic = whole.spec.topic;
         let shards: BTreeSet<_> = (0..count).filter_map(|index| view.shard_of(PartitionId { topic, index })).collect();
-        let credit = CreditSplit::share(shards.len(), whole.credit);
+        let credit = initial_credit(shards.len(), whole.credit);
         let partitions = added.clone().map(|partition| (partition, 0)).collect();
         forward.deliver_more(&mut self.deliveries, &DeliverySpec { partitions, credit, ..whole.spec.clone() });
 
         let streams = self.deliveries.shards().max(self.freed.len());
-        self.split.grow(streams, credit);
+        self.session.add_shards(streams, credit, super::now());
         self.freed.resize(streams, 0);
-        self.released.resize(streams, 0);
         for partition in added.clone() {
             self.epochs.entry(partition).or_insert(0);
         }

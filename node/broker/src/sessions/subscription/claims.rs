@@ -1,11 +1,9 @@
 //! Consumers that keep their deliveries across leaders and streams.
 
-use tokio::time::Instant;
-use weft_cluster_events::delivery::survives;
 use weft_proto::internal::v1::{Departure, DepartureKind, deliver_request};
-use weft_proto::v1::{AckFrame, Claims, EpochFrame, Error, ErrorCode, NackFrame, OffsetRange, subscribe_response};
+use weft_proto::v1::{AckFrame, Claims, Error, ErrorCode, OffsetRange};
 
-use super::{Subscription, range_of};
+use super::{Subscription, now};
 
 const CLAIMED_EVENTS_MAX: u64 = weft_api::checks::CLAIMED_EVENTS_MAX as u64;
 
@@ -18,7 +16,8 @@ pub(in crate::sessions) enum Continuity {
     Stream,
     /// Also on the client's next stream.
     Consumer,
-    /// Clients settle them by token, on any node once this one has left. Holds the deliveries that clients have at that point.
+    /// Clients settle them by token, also through another consumer once this one has left. Holds the deliveries that
+    /// clients have at that point, if the frontend has reported them.
     Tokens(Option<Vec<OffsetRange>>),
 }
 
@@ -30,20 +29,6 @@ pub(in crate::sessions) enum LeaveReason {
     NodeStopping,
     /// It broke, or ended with an error.
     Broken,
-}
-
-impl Continuity {
-    /// Returns the consumer's last frame to its shards.
-    pub(super) fn farewell(&self, reason: LeaveReason) -> deliver_request::Frame {
-        let (kind, lent) = match (self, reason) {
-            (Continuity::Consumer, LeaveReason::Closed) => (DepartureKind::Lent, Vec::new()),
-            (Continuity::Consumer, LeaveReason::NodeStopping) => (DepartureKind::Moving, Vec::new()),
-            (Continuity::Consumer, LeaveReason::Broken) => (DepartureKind::Disconnected, Vec::new()),
-            (Continuity::Tokens(Some(lent)), _) => (DepartureKind::Lent, lent.clone()),
-            _ => return deliver_request::Frame::Leave(reason != LeaveReason::Broken),
-        };
-        deliver_request::Frame::Depart(Departure { kind: kind.into(), lent })
-    }
 }
 
 /// Validates the claims of an `open` frame.
@@ -68,13 +53,55 @@ pub(in crate::sessions) fn check_claims(claims: &Claims) -> Result<(), Error> {
 }
 
 impl Subscription {
-    /// Counts the deliveries that the client has from an earlier stream as unsettled, until their shards decide the claims.
+    /// Returns the consumer's last frame to its shards.
+    pub(super) fn farewell(&self, reason: LeaveReason) -> deliver_request::Frame {
+        let (kind, lent) = match (&self.continuity, reason) {
+            (Continuity::Consumer, LeaveReason::Closed) => (DepartureKind::Lent, Vec::new()),
+            (Continuity::Consumer, LeaveReason::NodeStopping) => (DepartureKind::Moving, Vec::new()),
+            (Continuity::Tokens(Some(lent)), _) => (DepartureKind::Lent, lent.clone()),
+            (Continuity::Tokens(None), LeaveReason::NodeStopping) => {
+                (DepartureKind::Lent, self.session.unsettled().ranges())
+            }
+            (Continuity::Consumer | Continuity::Tokens(None), LeaveReason::Broken) => {
+                (DepartureKind::Disconnected, Vec::new())
+            }
+            _ => return deliver_request::Frame::Leave(reason != LeaveReason::Broken),
+        };
+        deliver_request::Frame::Depart(Departure { kind: kind.into(), lent })
+    }
+
+    /// Counts the deliveries that the client has from an earlier stream as unsettled, without waiting for the result of their claims.
     pub(in crate::sessions) fn adopt(&mut self, claims: &[OffsetRange]) {
-        let now = Instant::now();
-        self.isolation.adopt(claims, now);
-        if let Some(window) = &mut self.window {
-            window.adopt(claims, now + self.ack_deadline);
+        if (self.session.unsettled().len() as u64) < CLAIMED_EVENTS_MAX {
+            self.session.adopt(claims, now());
         }
+    }
+
+    /// Claims the deliveries in `ranges` that the client has from elsewhere, if it uses tokens, and returns them. A request that follows
+    /// reaches its shard after the claim.
+    pub(super) fn claim_tokens<'a>(&mut self, ranges: impl IntoIterator<Item = &'a OffsetRange>) -> Vec<OffsetRange> {
+        if !matches!(self.continuity, Continuity::Tokens(_)) {
+            return Vec::new();
+        }
+        let mut claims = Vec::new();
+        let mut unknown = Vec::new();
+        for range in ranges {
+            let events = (range.first..=range.last).map(|offset| OffsetRange { first: offset, last: offset, ..*range });
+            unknown.extend(events.filter(|event| !self.session.unsettled().contains(event)));
+            // Another node may have claimed a delivery of a shared consumer in the meantime.
+            claims.extend(self.session.is_shared().then_some(*range));
+        }
+        if !self.session.is_shared() {
+            claims.clone_from(&unknown);
+        }
+
+        self.acks_sent += 1;
+        for (shard, ranges) in self.by_shard(claims).0 {
+            let count = ranges.len();
+            let claim = AckFrame { request_id: self.acks_sent, ranges, ..AckFrame::default() };
+            self.deliveries.request(shard, deliver_request::Frame::Claim(claim), count);
+        }
+        unknown
     }
 
     /// Claims deliveries whose tokens a client has presented. The response is that of an ack.
@@ -93,32 +120,6 @@ impl Subscription {
         if let Continuity::Tokens(lent) = &mut self.continuity {
             *lent = Some(ranges);
         }
-    }
-
-    /// Applies the result of the claims on a partition, and passes it on to the client.
-    pub(super) fn resume_partition(&mut self, frame: EpochFrame) {
-        let now = Instant::now();
-        self.isolation.keep(&frame, now);
-        if let Some(window) = &mut self.window {
-            window.keep(&frame, now + self.ack_deadline);
-        }
-
-        // After this frame, the client accepts only the new leader's deliveries.
-        let (unsent, held) =
-            std::mem::take(&mut self.held).into_iter().partition(|(_, it)| it.partition == frame.partition);
-        self.held = held;
-        let unsent: Vec<_> = unsent.into_iter().map(|(_, delivery)| delivery).collect();
-        if let Some(shard) = self.deliveries.shard_of(frame.partition) {
-            let ranges: Vec<OffsetRange> =
-                unsent.iter().map(range_of).filter(|range| survives(&frame, range)).collect();
-            let count = ranges.len();
-            if count > 0 {
-                let release = NackFrame { ranges, release: true, ..NackFrame::default() };
-                self.deliveries.request(shard, deliver_request::Frame::Nack(release), count);
-            }
-            self.drop_stale(shard, &unsent);
-        }
-        self.respond(subscribe_response::Frame::Epoch(frame));
     }
 }
 

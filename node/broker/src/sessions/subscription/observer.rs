@@ -20,7 +20,7 @@ impl Subscription {
                 if self.wants(&frame) {
                     self.observe(frame)?;
                 }
-                self.grant(shard, credit);
+                self.deliveries.grant(shard, credit);
             }
             match self.plain.as_mut().filter(|plain| !plain.is_empty()).map(PlainEvents::next_frame) {
                 Some(Some(frame)) => self.respond(subscribe_response::Frame::Events(frame)),

@@ -66,7 +66,6 @@ impl Subscriptions {
         let (events_max, until) = limits(poll.events_max, poll.wait_ms)?;
         checks::name("group", &group.name)?;
         if !self.consumers.contains_key(&group) {
-            self.check_capacity()?;
             let open = SubscribeOpen {
                 topic: group.topic.name.clone(),
                 namespace: group.topic.namespace.clone(),
@@ -75,8 +74,7 @@ impl Subscriptions {
                 filter: poll.filter,
                 ..SubscribeOpen::default()
             };
-            let joined = PolledConsumer::join(&self.api.opener(), self.caller.clone(), open, events_max).await?;
-            self.consumers.insert(group.clone(), joined);
+            self.join(&group, open, events_max).await?;
         }
         let consumer = self.consumers.get_mut(&group).expect("it has joined");
         let topic = consumer.topic;
@@ -97,7 +95,7 @@ impl Subscriptions {
         checks::ack_result(&result)?;
         let mut outcome = Ok(());
         for ((group, topic), positions) in read_tokens(tokens)? {
-            let acked = match self.consumer(&group, Some(topic)) {
+            let acked = match self.consumer(&group, topic).await {
                 Ok(consumer) => consumer.ack(positions, result.clone()).await,
                 Err(failure) => Err(failure),
             };
@@ -112,9 +110,9 @@ impl Subscriptions {
     /// Returns the first error. The other acks still take effect.
     pub(super) async fn ack_publish(&mut self, acks: Vec<AckPublish>) -> Result<(), Error> {
         let ((group, topic), acks) = read_acks(acks.into_iter().map(|ack| (ack.tokens, ack.outputs, ack.result)))?;
-        self.consumer(&group, Some(topic))?;
+        self.consumer(&group, topic).await?;
         let prepared = self.api.opener().sessions.prepare_acks(&self.caller, &group.topic.namespace, acks).await;
-        self.consumer(&group, Some(topic))?.ack_publish(prepared).await
+        self.consumer(&group, topic).await?.ack_publish(prepared).await
     }
 
     /// Nacks, dead-letters or extends deliveries, depending on the frame that `frame` builds.
@@ -129,7 +127,7 @@ impl Subscriptions {
     ) -> Result<(), Error> {
         let mut outcome = Ok(());
         for ((group, topic), positions) in read_tokens(tokens)? {
-            let sent = match self.consumer(&group, Some(topic)) {
+            let sent = match self.consumer(&group, topic).await {
                 Ok(consumer) => consumer.update_deliveries(positions, &frame).await,
                 Err(failure) => Err(failure),
             };
@@ -143,10 +141,8 @@ impl Subscriptions {
     /// # Errors
     /// Fails if the connection is not a member of the group.
     pub(super) fn leave(&mut self, group: &GroupName) -> Result<(), Error> {
-        self.consumer(group, None)?;
-        if let Some(consumer) = self.consumers.remove(group) {
-            consumer.leave();
-        }
+        let message = format!("this connection does not consume from group {:?}", group.name);
+        self.consumers.remove(group).ok_or_else(|| error(ErrorCode::FailedPrecondition, message))?.leave();
         Ok(())
     }
 
@@ -183,18 +179,21 @@ impl Subscriptions {
         Ok(Observed { events: events.into_iter().map(from_observed).collect::<Result<_, _>>()?, offsets })
     }
 
-    /// Returns this connection's consumer for `group`. If `topic` is given, it must match the ID of the consumer's
-    /// topic.
-    fn consumer(&mut self, group: &GroupName, topic: Option<u32>) -> Result<&mut PolledConsumer, Error> {
-        let consumer = self.consumers.get_mut(group);
-        consumer.filter(|consumer| topic.is_none_or(|topic| topic == consumer.topic)).ok_or_else(|| {
-            let message = format!(
-                "this connection does not consume from group {:?}: events that a closed connection did not \
-                 ack are redelivered",
-                group.name
-            );
-            error(ErrorCode::FailedPrecondition, message)
-        })
+    /// Returns the consumer that settles tokens of `group` with the topic ID `topic`. A client that has reconnected joins here.
+    async fn consumer(&mut self, group: &GroupName, topic: u32) -> Result<&mut PolledConsumer, Error> {
+        if !self.consumers.contains_key(group) {
+            let open = self.api.opener().open_for_settling(group, topic).await?;
+            self.join(group, open, 1).await?;
+        }
+        let consumer = self.consumers.get_mut(group).filter(|consumer| consumer.topic == topic);
+        consumer.ok_or_else(|| error(ErrorCode::FailedPrecondition, "the token belongs to a topic that was deleted"))
+    }
+
+    async fn join(&mut self, group: &GroupName, open: SubscribeOpen, events_max: usize) -> Result<(), Error> {
+        self.check_capacity()?;
+        let joined = PolledConsumer::join(&self.api.opener(), self.caller.clone(), open, events_max).await?;
+        self.consumers.insert(group.clone(), joined);
+        Ok(())
     }
 
     /// Fails if the connection has reached its subscription limit.
@@ -212,7 +211,7 @@ impl Subscriptions {
 impl Drop for Subscriptions {
     /// A closed socket looks the same whether the client exited or crashed, so only `leave` and a node shutdown are graceful.
     fn drop(&mut self) {
-        let end = if self.stop.is_cancelled() { PolledConsumer::leave } else { PolledConsumer::abandon };
+        let end = if self.stop.is_cancelled() { PolledConsumer::lend } else { PolledConsumer::abandon };
         std::mem::take(&mut self.consumers).into_values().for_each(end);
     }
 }

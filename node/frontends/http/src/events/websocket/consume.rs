@@ -2,18 +2,16 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep_until, timeout};
 use weft_api::{Problem, checks, error};
 use weft_broker::sessions::polled::{
-    DeliveryPosition, GroupName, SessionFrames, SessionRequests, SessionResponses, abandon, delivery_position, ranges,
-    read_tokens,
+    ClientKind, GroupName, SessionFrames, SessionRequests, SessionResponses, abandon, ranges, read_tokens,
 };
 use weft_formats::cloudevents::outputs::Outputs;
 use weft_proto::v1::subscribe_request::Frame as Request;
@@ -24,7 +22,6 @@ use weft_proto::v1::{
 };
 
 use super::connection::{self, CLOSE_TIMEOUT, CloseReason, FrameReader, FrameWriter, Upgrade};
-use super::unacked::UnackedEvents;
 use crate::events::EventsState;
 use crate::events::accept::DataFormat;
 use crate::events::consume::{self, Ack, Extend, Nack};
@@ -34,9 +31,6 @@ use crate::request::{RequestContext, invalid};
 const CREDIT_DEFAULT: u32 = 100;
 const CREDIT_MAX: u32 = 10_000;
 
-/// The interval between checks for events whose ack deadline has passed.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
-
 /// A frame from the client.
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
@@ -44,7 +38,7 @@ enum ClientFrame {
     Ack(Ack),
     Nack(Nack),
     Extend(Extend),
-    /// Grants credit for more events.
+    /// Raises the number of unsettled events that the client may hold.
     Credit {
         events: u32,
     },
@@ -77,11 +71,11 @@ pub(in crate::events) async fn consume(
     context.check_parameters(&["accept", "credit", "filter", "namespace", "start"])?;
     let accepted = DataFormat::for_consumer(&node, &context)?;
     let credit = context.number("credit", 1..=CREDIT_MAX)?.unwrap_or(CREDIT_DEFAULT);
-    let open = SubscribeOpen { credit: credit.into(), claims: Some(Claims::default()), ..consume::open(&context)? };
-    let (frames, opened) = SessionFrames::open(node.consumers.opener(), context.caller.clone(), open).await?;
-    let held = UnackedEvents::new(Duration::from_millis(opened.ack_deadline_ms.into()));
+    let open = SubscribeOpen { window: Some(credit), claims: Some(Claims::default()), ..consume::open(&context)? };
+    let (frames, opened) =
+        SessionFrames::open_for(node.consumers.opener(), context.caller.clone(), open, ClientKind::Streaming).await?;
     let topic = opened.topic.map_or(0, |topic| topic.id);
-    let consumer = Consumer { group: context.group(), topic, accepted, unacked: held };
+    let consumer = Consumer { group: context.group(), topic, accepted, credit };
     let grant = node.memory.grant();
     let response = upgrade.on_upgrade(move |socket| async move {
         let (requests, mut responses) = frames.into_channels();
@@ -103,7 +97,14 @@ struct Consumer {
     /// The id of the group's topic.
     topic: u32,
     accepted: DataFormat,
-    unacked: UnackedEvents,
+    /// The initial number of unsettled events that the client may hold.
+    credit: u32,
+}
+
+/// What the client's frames have changed so far.
+struct FrameCounts {
+    acks: u64,
+    credit: u32,
 }
 
 impl Consumer {
@@ -123,7 +124,6 @@ impl Consumer {
                 CloseReason::Gone => timeout(CLOSE_TIMEOUT, listening).await.unwrap_or(Err(CloseReason::Gone)),
                 end => return (end, false),
             },
-            ended = self.reclaim_credit(requests) => ended,
         };
         let has_crashed = !matches!(end, CloseReason::Closed);
         (end, has_crashed)
@@ -161,34 +161,24 @@ impl Consumer {
             let mut frame = br#"{"type":"event","#.to_vec();
             consume::write(&self.group, self.topic, delivery, &self.accepted, &mut frame)?;
             frame.push(b'}');
-            self.unacked.record_delivery(delivery_position(delivery));
             out.send(frame, waiting).await?;
         }
         Ok(())
     }
 
-    /// Periodically returns the credit of events whose ack deadline has passed, so that a client that never settles
-    /// them does not stall.
-    async fn reclaim_credit(&self, requests: &SessionRequests) -> Result<Infallible, CloseReason> {
-        loop {
-            sleep(EXPIRY_INTERVAL).await;
-            send_to_session(requests, Request::Credit(self.unacked.expire())).await;
-        }
-    }
-
     /// Forwards the client's frames to the session, until one is invalid or the connection closes. A full session queue
     /// applies backpressure.
     async fn listen(&self, mut reader: FrameReader, requests: &SessionRequests) -> Result<Infallible, CloseReason> {
-        let mut acks = 0;
+        let mut counts = FrameCounts { acks: 0, credit: self.credit };
         loop {
-            for request in self.read(&reader.next().await?, &mut acks)? {
-                send_to_session(requests, request).await;
-            }
+            let frame = Some(self.read(&reader.next().await?, &mut counts)?);
+            // A session that has ended reports its error on the response channel.
+            let _ = requests.send(Ok(SubscribeRequest { frame })).await;
         }
     }
 
-    /// Converts a client's frame into requests for the session. Each settled event returns one credit.
-    fn read(&self, text: &[u8], acks: &mut u64) -> Result<Vec<Request>, Problem> {
+    /// Converts a client's frame into a request for the session.
+    fn read(&self, text: &[u8], counts: &mut FrameCounts) -> Result<Request, Problem> {
         const FORM: &str =
             r#"{"type": "ack" or "nack" or "extend", "tokens": ["..."]} or {"type": "credit", "events": 10}"#;
         let malformed = |error: serde_json::Error| invalid(format!("a frame is not {FORM}: {error}"));
@@ -197,56 +187,36 @@ impl Consumer {
             if r#type != "ack" {
                 return Err(invalid("only an ack can have `publish`"));
             }
-            let (ranges, credit) = self.settle(&tokens)?;
-            *acks += 1;
-            let ack = AckPublish { ranges, outputs: publish.0, result: result.into() };
-            let frame = AckPublishFrame { request_id: *acks, acks: vec![ack] };
-            return Ok(vec![Request::AckPublish(frame), Request::Credit(credit)]);
+            let ack = AckPublish { ranges: self.ranges(&tokens)?, outputs: publish.0, result: result.into() };
+            counts.acks += 1;
+            return Ok(Request::AckPublish(AckPublishFrame { request_id: counts.acks, acks: vec![ack] }));
         }
         let frame = serde_json::from_slice(text).map_err(malformed)?;
         Ok(match frame {
             ClientFrame::Ack(Ack { tokens, result }) => {
                 checks::ack_result(result.as_bytes())?;
-                let (ranges, credit) = self.settle(&tokens)?;
-                *acks += 1;
-                vec![
-                    Request::Ack(AckFrame { request_id: *acks, ranges, result: result.into(), continued: false }),
-                    Request::Credit(credit),
-                ]
+                let ranges = self.ranges(&tokens)?;
+                counts.acks += 1;
+                Request::Ack(AckFrame { request_id: counts.acks, ranges, result: result.into(), continued: false })
             }
             ClientFrame::Nack(nack) => {
-                let (ranges, credit) = self.settle(&nack.tokens)?;
-                vec![Request::Nack(nack.frame(ranges)), Request::Credit(credit)]
+                let ranges = self.ranges(&nack.tokens)?;
+                Request::Nack(nack.frame(ranges))
             }
-            ClientFrame::Extend(Extend { tokens }) => {
-                let positions = self.positions(&tokens)?;
-                self.unacked.extend(&positions);
-                vec![Request::Extend(ExtendFrame { ranges: ranges(positions) })]
+            ClientFrame::Extend(Extend { tokens }) => Request::Extend(ExtendFrame { ranges: self.ranges(&tokens)? }),
+            ClientFrame::Credit { events } => {
+                counts.credit = counts.credit.saturating_add(events).min(CREDIT_MAX);
+                Request::Window(counts.credit)
             }
-            ClientFrame::Credit { events } => vec![Request::Credit(events.into())],
         })
     }
 
-    fn settle(&self, tokens: &[String]) -> Result<(Vec<OffsetRange>, u64), Problem> {
-        let positions = self.positions(tokens)?;
-        let credit = self.unacked.settle(&positions);
-        Ok((ranges(positions), credit))
-    }
-
-    fn positions(&self, tokens: &[String]) -> Result<Vec<DeliveryPosition>, Problem> {
+    fn ranges(&self, tokens: &[String]) -> Result<Vec<OffsetRange>, Problem> {
         let mut named = read_tokens(tokens)?;
         let positions = named.remove(&(self.group.clone(), self.topic)).filter(|_| named.is_empty());
-        positions.ok_or_else(|| {
+        positions.map(ranges).ok_or_else(|| {
             invalid("the frame has no token, or a token of another group: send the tokens of the events")
         })
-    }
-}
-
-/// Sends `frame` to the session, unless it grants no credit. Failure is ignored, because an ended session reports its
-/// error on the response channel.
-async fn send_to_session(requests: &SessionRequests, frame: Request) {
-    if frame != Request::Credit(0) {
-        let _ = requests.send(Ok(SubscribeRequest { frame: Some(frame) })).await;
     }
 }
 
@@ -258,12 +228,7 @@ mod tests {
     fn consumer(name: &str) -> Consumer {
         let topic = QualifiedName { namespace: "default".into(), name: "orders".into() };
         let group = GroupName { topic, name: name.into() };
-        Consumer {
-            group,
-            topic: 3,
-            accepted: DataFormat::default(),
-            unacked: UnackedEvents::new(Duration::from_secs(30)),
-        }
+        Consumer { group, topic: 3, accepted: DataFormat::default(), credit: 1 }
     }
 
     #[test]
@@ -272,27 +237,24 @@ mod tests {
         let consumer = consumer("billing");
         let token = write_token(&consumer.group, consumer.topic, &delivery);
         let ranges = vec![OffsetRange { partition: 1, epoch: 2, first: 7, last: 7, dispatch: 3 }];
-        let mut acks = 0;
-        let mut read = |text: String| consumer.read(text.as_bytes(), &mut acks);
-        consumer.unacked.record_delivery(delivery_position(&delivery));
-        // A repeated ack returns no further credit.
-        for (number, credit) in [(1, 1), (2, 0)] {
+        let mut counts = FrameCounts { acks: 0, credit: 1 };
+        let mut read = |text: String| consumer.read(text.as_bytes(), &mut counts);
+        for number in [1, 2] {
             let ack = AckFrame { request_id: number, ranges: ranges.clone(), result: "paid".into(), continued: false };
             let found = read(format!(r#"{{"type": "ack", "tokens": ["{token}"], "result": "paid"}}"#));
-            assert_eq!(found.ok(), Some(vec![Request::Ack(ack), Request::Credit(credit)]));
+            assert_eq!(found.ok(), Some(Request::Ack(ack)));
         }
         let output = r#"{"topic": "t", "event": {"specversion": "1.0", "id": "1", "source": "/s", "type": "x"}}"#;
         let found = read(format!(r#"{{"type": "ack", "tokens": ["{token}"], "publish": [{output}]}}"#));
-        let has_output =
-            matches!(found.as_deref(), Ok([Request::AckPublish(frame), _]) if frame.acks[0].outputs.len() == 1);
+        let has_output = matches!(&found, Ok(Request::AckPublish(frame)) if frame.acks[0].outputs.len() == 1);
         assert!(has_output, "{found:?}");
         assert!(read(format!(r#"{{"type": "nack", "tokens": ["{token}"], "publish": []}}"#)).is_err());
         let found = read(format!(r#"{{"type": "extend", "tokens": ["{token}"]}}"#));
-        assert_eq!(found.ok(), Some(vec![Request::Extend(ExtendFrame { ranges })]));
+        assert_eq!(found.ok(), Some(Request::Extend(ExtendFrame { ranges })));
         let found = read(format!(r#"{{"type": "nack", "tokens": ["{token}"], "delay": "5s", "park": true}}"#));
-        let nacked = matches!(found.as_deref(), Ok([Request::Nack(nack), _]) if nack.delay_ms == 5_000 && nack.park);
+        let nacked = matches!(&found, Ok(Request::Nack(nack)) if nack.delay_ms == 5_000 && nack.park);
         assert!(nacked, "{found:?}");
-        assert_eq!(read(r#"{"type": "credit", "events": 5}"#.into()).ok(), Some(vec![Request::Credit(5)]));
+        assert_eq!(read(r#"{"type": "credit", "events": 5}"#.into()).ok(), Some(Request::Window(6)));
         let other = write_token(&self::consumer("stock").group, 3, &delivery);
         for wrong in [
             String::new(),
@@ -314,7 +276,7 @@ mod tests {
         ];
         let consumer = consumer("billing");
         weft_fuzz::run(&seeds.map(|seed| seed.as_bytes().to_vec()), |input| {
-            let _ = consumer.read(input, &mut 0);
+            let _ = consumer.read(input, &mut FrameCounts { acks: 0, credit: 1 });
         });
     }
 }

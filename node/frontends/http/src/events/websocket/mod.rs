@@ -5,7 +5,6 @@ mod consume;
 mod observe;
 #[cfg(test)]
 mod tests;
-mod unacked;
 
 pub(super) use consume::consume;
 pub(super) use observe::observe;
