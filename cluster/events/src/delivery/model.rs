@@ -314,9 +314,10 @@ impl Model {
                     let back: Vec<_> = self.in_flight.iter().filter(held).map(|(place, _)| *place).collect();
                     self.in_flight.retain(|_, (holder, ..)| *holder != consumer);
                     self.input(Input::Leave { consumer, lost });
-                    // No deadline or backoff applies, so a consumer with credit already has them.
+                    // Only repeated losses back off, so a consumer with credit already has the others.
                     let free: u64 = self.streams.values().map(|(_, credit)| *credit).sum();
-                    let there = |place| self.in_flight.contains_key(place) || self.received.contains(place);
+                    let backs_off = |place| lost && self.failed.get(place).is_some_and(|failures| *failures >= 2);
+                    let there = |place| self.in_flight.contains_key(place) || self.received.contains(place) || backs_off(place);
                     assert!(free == 0 || back.iter().all(there), "at once");
                 }
             }

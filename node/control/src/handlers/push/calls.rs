@@ -125,14 +125,14 @@ impl PushSession<'_> {
 
     /// Takes the events for the next call to `instance`, and restarts the ack deadline of those that have waited.
     ///
-    /// A failed call counts against all of its events. An event that has failed twice, or is on its last attempt, is therefore
-    /// sent alone, so that a poison event does not fail the others again.
+    /// A failed call counts against all of its events. A poison event must not fail the others again and again, so an
+    /// event is sent alone after its second failure, or after its first if failures lead to a dead letter.
     fn take(&mut self, now: Instant, instance: InstanceId, limits: CallLimits) -> Vec<HeldEvent> {
         let fresh = self.ack_deadline() / TICKS_PER_DEADLINE;
         let mut events = Vec::new();
         let mut others = Vec::new();
         let mut bytes = 0;
-        let alone_from = self.group_config().max_deliveries.map_or(3, |max| max.clamp(2, 3));
+        let alone_from = if self.group_config().max_deliveries.is_some() { 2 } else { 3 };
         while events.len() < limits.events_max
             && let Some(held) = self.waiting.pop_front()
         {
