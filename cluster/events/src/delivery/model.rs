@@ -317,7 +317,8 @@ impl Model {
                     // Only repeated losses back off, so a consumer with credit already has the others.
                     let free: u64 = self.streams.values().map(|(_, credit)| *credit).sum();
                     let backs_off = |place| lost && self.failed.get(place).is_some_and(|failures| *failures >= 2);
-                    let there = |place| self.in_flight.contains_key(place) || self.received.contains(place) || backs_off(place);
+                    let there =
+                        |place| self.in_flight.contains_key(place) || self.received.contains(place) || backs_off(place);
                     assert!(free == 0 || back.iter().all(there), "at once");
                 }
             }

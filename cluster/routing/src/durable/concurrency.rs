@@ -1,4 +1,4 @@
-//! Adapts the number of concurrent queued calls to what a service's instances process at a time.
+//! Adapts the number of concurrent queued calls, or pushed jobs, to what a service's instances process at a time.
 //!
 //! A call that waits in a server's listen backlog is lost when that server restarts, so it should wait in the queue instead. Such
 //! waiting shows as latency that grows with the concurrency. The limit is judged once per round of responses, as in TCP Vegas.
@@ -89,6 +89,11 @@ impl AdaptiveConcurrency {
     /// Returns the current limit.
     pub fn limit(&self) -> u32 {
         self.limit
+    }
+
+    /// Returns the number of calls that can start within the current limit.
+    pub fn free_slots(&self) -> usize {
+        (self.limit as usize).saturating_sub(self.in_flight.len())
     }
 
     /// Starts a call that must end within `timeout`.

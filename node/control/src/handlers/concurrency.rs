@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use weft_cluster_base::ids::GroupId;
 use weft_cluster_registry::registry::Webhook;
 
+use super::pacing::GroupPacers;
 use super::{HandlersConfig, PushSpec};
 
 /// The concurrency limits of all webhook hosts and services that this node calls.
@@ -38,6 +39,7 @@ pub(super) struct Callee {
     parts: Mutex<BTreeMap<GroupShard, Share>>,
     /// Notified when a call ends.
     freed: watch::Sender<()>,
+    pub(super) pacers: GroupPacers,
 }
 
 /// The capacity that one call holds. It is released on drop.
@@ -66,7 +68,12 @@ impl ConcurrencyLimiter {
         }
         // Drop the callees that no push task or call references.
         callees.retain(|_, callee| Arc::strong_count(callee) > 1);
-        let callee = Arc::new(Callee { max: self.max, parts: Mutex::default(), freed: watch::Sender::new(()) });
+        let callee = Arc::new(Callee {
+            max: self.max,
+            parts: Mutex::default(),
+            freed: watch::Sender::new(()),
+            pacers: GroupPacers::default(),
+        });
         callees.insert(name, callee.clone());
         callee
     }

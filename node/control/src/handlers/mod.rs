@@ -7,6 +7,7 @@ mod config;
 mod health;
 mod metrics;
 mod outputs;
+mod pacing;
 mod pauses;
 mod pending;
 mod push;

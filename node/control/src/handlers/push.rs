@@ -25,6 +25,7 @@ use weft_batch::{handler_name, is_webhook};
 use weft_broker::forward::{ConsumerOptions, DeliverySpec, DeliveryStreams};
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_events::delivery::Config;
+pub(super) use weft_cluster_events::session::range_of;
 use weft_cluster_registry::registry::takes_batches;
 use weft_cluster_routing::route;
 use weft_common::Backoff;
@@ -39,6 +40,7 @@ use super::call::{self, InvokeError};
 use super::concurrency::Callee;
 use super::health::HandlerHealth;
 use super::outputs::RoutedResponse;
+use super::pacing::ShardPacer;
 use super::pending::PendingFrames;
 use super::{DispatcherState, PushSpec};
 
@@ -258,6 +260,7 @@ struct PushSession<'a> {
     callee: Arc<Callee>,
     /// Notified when the callee has free capacity.
     freed: watch::Receiver<()>,
+    pacer: ShardPacer,
     /// Whether the last attempt to start a call found no capacity.
     is_full: bool,
     /// The accepted events by partition and offset, each with its ack deadline.
@@ -297,6 +300,7 @@ impl<'a> PushSession<'a> {
         let callee = push.shared.limiter.callee(&push.spec);
         let (extension_sender, extensions) = mpsc::channel(FRAMES_MAX);
         PushSession {
+            pacer: callee.pacers.join(push.spec.group, push.spec.first_partition),
             push,
             limits,
             waiting: VecDeque::new(),
@@ -372,6 +376,7 @@ impl<'a> PushSession<'a> {
                 Some(ranges) = self.extensions.recv(), if !self.left => self.pending.extend(ranges.into_iter()),
                 Some(finish) = self.push.finishes.recv(), if !self.left => self.claim_and_finish(finish),
                 Ok(()) = self.freed.changed(), if self.is_full && !self.left => {}
+                () = self.pacer.ready() => {}
                 () = self.push.stop.cancelled(), if !stopping => {}
                 changed = view.changed(), if !self.left => if changed.is_err() { return },
                 () = tokio::time::sleep_until(wake.unwrap_or(self.tick_at)) => self.tick(),
@@ -409,6 +414,7 @@ impl<'a> PushSession<'a> {
         if over || (is_unused && callable(&self.push.shared, &self.push.spec).is_err()) {
             self.release_waiting();
             self.pending.leave(self.farewell());
+            self.pacer.leave_line();
             self.left = true;
         }
     }
@@ -480,11 +486,6 @@ impl Drop for PushSession<'_> {
     fn drop(&mut self) {
         self.push.shared.metrics.accepted.dec_by(self.accepted.len() as i64);
     }
-}
-
-pub(super) fn range_of(delivery: &Delivery) -> OffsetRange {
-    let Delivery { partition, epoch, offset, dispatch, .. } = *delivery;
-    OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
 }
 
 /// Returns the byte allowance that an event uses.

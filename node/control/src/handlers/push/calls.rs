@@ -1,6 +1,7 @@
 //! Forms calls from a session's waiting events, and starts them within the handler's limits.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -51,7 +52,7 @@ impl PushSession<'_> {
     pub(super) fn call(&mut self, stopping: bool) {
         let now = Instant::now();
         if stopping || self.wait_out_pause() || self.backoff_until.is_some_and(|until| now < until) {
-            return;
+            return self.pacer.leave_line();
         }
         self.backoff_until = None;
         self.freed.mark_unchanged();
@@ -77,12 +78,21 @@ impl PushSession<'_> {
                 }
                 break;
             };
+            let ack_deadline = self.ack_deadline();
+            let deadline = call::deadline(&spec, now, ack_deadline);
+            // The latency of a batch follows its size, and so does not show waiting.
+            let mut paced = None;
+            if limits.events_max == 1 {
+                paced = self.pacer.try_start(call_timeout(&shared, &spec, deadline - now));
+                if paced.is_none() {
+                    return;
+                }
+            }
+
             let mut events = self.take(now, instance, limits);
             permit.hold(events.iter().map(|held| held.delivery.event.len()).sum());
             let cancel = CancellationToken::new();
             self.targets.push(CallTarget { instance, first: range_of(&events[0].delivery), cancel: cancel.clone() });
-            let ack_deadline = self.ack_deadline();
-            let deadline = call::deadline(&spec, now, ack_deadline);
             let period = ack_deadline / TICKS_PER_DEADLINE;
             let mut extender = DeadlineExtender { extensions: self.extension_sender.clone(), period, extended: now };
             shared.metrics.calls.inc();
@@ -94,12 +104,16 @@ impl PushSession<'_> {
                 let senders = (&shared.reply, &shared.route);
                 let call = call::handle(&spec, &deliveries, deadline, &shared.invoke, senders, pauses, &mut extender);
                 let outcome = cancel.run_until_cancelled(call).await;
+                if let (Some(paced), Some(Ok(_))) = (paced, &outcome) {
+                    paced.responded();
+                }
                 if extender.extended > now {
                     events.iter_mut().for_each(|held| held.since = extender.extended);
                 }
                 (events, outcome)
             }));
         }
+        self.pacer.leave_line();
     }
 
     /// Returns whether the webhook is paused, and if so, schedules the next call for the end of the pause.
@@ -166,4 +180,14 @@ fn instances(shared: &DispatcherState, spec: &PushSpec) -> usize {
     let view = shared.view.borrow().clone();
     let service = route::service(&view, &spec.namespace, &spec.handler.service);
     service.map_or(1, |service| route::callable(&view, service).count())
+}
+
+/// Returns how long a call can take: `longest`, or its service's timeout if that is shorter.
+fn call_timeout(shared: &DispatcherState, spec: &PushSpec, longest: Duration) -> Duration {
+    let view = shared.view.borrow().clone();
+    let service = route::service(&view, &spec.namespace, &spec.handler.service).ok();
+    match service.map_or(0, |service| service.record().timeout_ms) {
+        0 => longest,
+        timeout_ms => longest.min(Duration::from_millis(timeout_ms.into())),
+    }
 }
