@@ -45,6 +45,8 @@ pub struct Dispatcher {
     /// Ready events of partitions that had reached `max_in_flight`, or all ready events of a fair group.
     queues: Queues,
     holds: KeyHolds,
+    /// No scout reads before this time.
+    scouts_pause_until: Option<Instant>,
     /// The number of deliveries that were taken back unstarted.
     released: u64,
 }
@@ -69,6 +71,7 @@ impl Dispatcher {
             ready: VecDeque::new(),
             queues: Queues::default(),
             holds: KeyHolds::default(),
+            scouts_pause_until: None,
             released: 0,
         }
     }
@@ -130,7 +133,7 @@ impl Dispatcher {
         }
         self.isolation.await_runner(now, self.config.ack_deadline);
         self.consumers.flush(effects);
-        self.request_events(effects);
+        self.request_events(now, effects);
         let windows = &self.windows;
         let in_flight = self.in_flight();
         self.timers.sweep(in_flight, |at, place| deadline_of(windows, place) == Some(at));
@@ -138,7 +141,7 @@ impl Dispatcher {
 
     /// Returns the time by which `Input::Tick` is needed.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.next().into_iter().chain(self.isolation.due()).min()
+        self.timers.next().into_iter().chain(self.isolation.due()).chain(self.scouts_pause_until).min()
     }
 
     /// Returns the number of events that are delivered and not settled.
@@ -159,6 +162,16 @@ impl Dispatcher {
     /// Returns the number of partitions that cannot read further events, of any key, until some slow events finish.
     pub fn stalled(&self) -> usize {
         self.windows.values().filter(|window| window.is_stalled(self.quarter(), &self.config)).count()
+    }
+
+    /// Whether a fair group has read beyond a window.
+    pub fn has_scouted(&self) -> bool {
+        self.windows.values().any(|window| window.frontier() > window.next_offset())
+    }
+
+    /// Whether a fair group cannot look further for other lanes, because the backlog before them has too many keys or lanes.
+    pub fn is_fairness_limited(&self) -> bool {
+        self.windows.values().any(Window::is_scout_full)
     }
 
     /// Returns the dispatch number with which a partition was last opened. It changes only when the partition's earlier deliveries
@@ -252,12 +265,19 @@ impl Dispatcher {
         let ready = &mut self.ready;
         let timers = &mut self.timers;
         let mut skipped = AckResult::default();
-        let passed = window.extend(now, base, events, &self.config, |offset, phase| match phase {
+        let mut first = |offset, phase| match phase {
             Phase::Acked => skipped.propose(partition, offset),
             Phase::Backoff(at) => timers.backoff(at, (partition, offset)),
             Phase::InFlight(_, until) => timers.deadline(until, (partition, offset)),
             _ => ready.push_back(((partition, offset), None)),
-        });
+        };
+        let passed = window.extend(now, base, events, &self.config, &mut first);
+        window.forget_scout_request();
+        let end = base + events.iter().map(|event| event.gap_before + 1).sum::<u64>();
+        if self.config.is_fair && end > window.next_offset() {
+            window.scout(now, base, events, &self.config, first);
+            self.scouts_pause_until = Some(now + SCOUT_PAUSE);
+        }
         if !skipped.propose.is_empty() {
             effects.push(Effect::Skip { propose: skipped.propose });
         }
@@ -403,8 +423,11 @@ impl Dispatcher {
                         _ => result.refuse(OffsetRange { first: offset, last: offset, ..range }, NOT_IN_FLIGHT),
                     }
                 }
-                let unknown = range.first.max(window.next_offset());
-                if unknown <= range.last && unknown < REDRIVE_OFFSETS_FROM {
+                let mut beyond = range.first.max(window.next_offset())..=range.last.min(REDRIVE_OFFSETS_FROM - 1);
+                let is_unknown = |offset: &u64| window.phase(*offset).is_none() && !window.is_committed(*offset);
+                if let Some(unknown) =
+                    beyond.by_ref().take(STALE_ACK_LOOKUPS_MAX as usize).find(is_unknown).or(beyond.next())
+                {
                     result.refuse(OffsetRange { first: unknown, ..range }, NOT_IN_FLIGHT);
                 }
             } else {
@@ -441,7 +464,8 @@ impl Dispatcher {
             return result.refuse(range, RefusalReason::UnknownPartition);
         };
         let reason = if range.epoch == self.epoch { NOT_IN_FLIGHT } else { RefusalReason::StaleEpoch };
-        for offset in window.set_aside(range.first, range.last).filter(|offset| !window.is_committed(*offset)) {
+        let is_open = |offset: &u64| *offset < window.committed_below() && !window.is_committed(*offset);
+        for offset in window.set_aside(range.first, range.last).filter(is_open) {
             result.refuse(OffsetRange { first: offset, last: offset, ..range }, reason);
         }
         let first = range.first.max(window.committed_below());
@@ -561,6 +585,8 @@ impl Dispatcher {
 
 /// Maximum number of stale offsets that are examined for one ack. The rest are rejected.
 const STALE_ACK_LOOKUPS_MAX: u64 = super::LOOKAHEAD_EVENTS_MAX as u64;
+/// The time between two reads beyond a window, so that a long backlog does not delay acks and deliveries.
+const SCOUT_PAUSE: Duration = Duration::from_millis(1);
 const CONSUMER_LOST: &str = "its consumer was lost";
 const DEADLINE_PASSED: &str = "its ack deadline passed";
 const NOT_IN_FLIGHT: RefusalReason = RefusalReason::NotInFlight;

@@ -36,7 +36,8 @@
 //! **Limits.** A group with a rate or concurrency limit delivers only on [`Input::Permit`], which the driver obtains from the
 //! group's coordinator (see [`crate::permits`]).
 //!
-//! **Fairness.** In a fair group, each value of a header is a lane, and the lanes of a partition's window take turns.
+//! **Fairness.** In a fair group, each value of a header is a lane, and the lanes of a partition take turns. A scout reads past a
+//! full window, and adds the events of the lanes that have few.
 //!
 //! **Failures.** A nack, a missed ack deadline and a lost consumer each count as a failure. The counts are replicated,
 //! so the next leader continues them. After `max_deliveries` failures the event is parked (dead-lettered), which acts
@@ -389,7 +390,8 @@ pub enum Effect {
     },
     /// Propose that an event is skipped because its time to live ended before it could be delivered.
     Expire { partition: u32, offset: u64 },
-    /// Supply `Input::Events` from this offset, as soon as there are any. Emitted once, until events arrive.
+    /// Supply `Input::Events` from this offset, as soon as there are any. Emitted once, until events arrive. In a fair
+    /// group, a later request for the partition replaces it.
     WantMore {
         partition: u32,
         /// The first offset that the dispatcher does not know.
@@ -434,6 +436,8 @@ pub enum RefusalReason {
     UnknownPartition,
 }
 
+#[cfg(test)]
+mod backlogs;
 #[cfg(test)]
 mod handovers;
 #[cfg(test)]

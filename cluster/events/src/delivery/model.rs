@@ -75,6 +75,8 @@ struct Model {
     epoch: u64,
     lookahead: usize,
     max_deliveries: Option<u32>,
+    /// If set, the group is fair, and may set this many events aside.
+    fair_aside: Option<usize>,
     /// Key of each event.
     logs: Vec<Vec<u64>>,
     /// When each event expires.
@@ -97,13 +99,14 @@ struct Model {
 }
 
 impl Model {
-    fn new(now: Instant, lookahead: usize, max_deliveries: Option<u32>) -> Model {
+    fn new(now: Instant, lookahead: usize, max_deliveries: Option<u32>, fair_aside: Option<usize>) -> Model {
         let mut model = Model {
             dispatcher: Dispatcher::new(Epoch(0), Config::default(), 0),
             now,
             epoch: 0,
             lookahead,
             max_deliveries,
+            fair_aside,
             logs: vec![Vec::new(); PARTITIONS as usize],
             expires: vec![Vec::new(); PARTITIONS as usize],
             cursors: vec![Cursor::default(); PARTITIONS as usize],
@@ -127,6 +130,8 @@ impl Model {
             ack_deadline: ACK_DEADLINE,
             lookahead_events: self.lookahead,
             max_deliveries: self.max_deliveries,
+            is_fair: self.fair_aside.is_some(),
+            aside_events: self.fair_aside.unwrap_or(ASIDE_EVENTS_MAX),
             ..Config::default()
         };
         self.dispatcher = Dispatcher::new(Epoch(self.epoch), config, self.epoch);
@@ -211,7 +216,8 @@ impl Model {
                     deliveries.into_iter().for_each(|delivery| self.deliver(consumer, delivery));
                 }
                 Effect::WantMore { partition, from } => {
-                    assert_eq!(self.wanted.insert(partition, from), None, "requested once");
+                    let replaced = self.wanted.insert(partition, from);
+                    assert!(replaced.is_none() || self.fair_aside.is_some(), "requested once");
                 }
                 Effect::Ack { .. }
                 | Effect::Skip { .. }
@@ -281,6 +287,9 @@ impl Model {
                 let beside = self.again.contains(&other);
                 assert!(beside || !self.in_flight.contains_key(&other), "P5: {other:?} of the same key is in flight");
                 let done = self.received.contains(&other) || self.cursors[place.0 as usize].contains(offset);
+                // A scout leaves filtered and deleted events to the window.
+                let is_absent = is_skipped(offset) || is_compacted(offset, self.logs[place.0 as usize].len());
+                let done = done || (self.fair_aside.is_some() && is_absent);
                 assert!(offset >= place.1 || done, "P5: {other:?} of the same key is not handled before {place:?}");
             }
         }
@@ -455,7 +464,7 @@ impl Model {
 #[test]
 fn an_event_that_was_skipped_behind_one_of_its_key_is_forgotten() {
     use Step::*;
-    let mut model = Model::new(testing::origin(), 7, None);
+    let mut model = Model::new(testing::origin(), 7, None, None);
     let steps = [
         Append(0, vec![4, 0, 4, 0], None),
         Append(1, vec![0], None),
@@ -480,9 +489,10 @@ proptest! {
     fn guarantees_hold(
         lookahead in 1..20usize,
         max_deliveries in proptest::option::of(1..6u32),
+        fair_aside in proptest::option::of(4..80usize),
         steps in proptest::collection::vec(step(), 1..120),
     ) {
-        let mut model = Model::new(testing::origin(), lookahead, max_deliveries);
+        let mut model = Model::new(testing::origin(), lookahead, max_deliveries, fair_aside);
         for step in steps {
             model.step(step);
         }

@@ -1,11 +1,14 @@
 //! The window of tracked events of one partition, and its per-key queues.
 
+mod scout;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use super::reservations::Reservations;
 use super::{Config, ConsumerId, EventSummary, Failures, REDELIVERED_MAX, REDRIVE_OFFSETS_FROM};
 use crate::shard::Cursor;
+use scout::Scout;
 
 /// With a plain `u64`, dev builds would share the map code of unoptimised crates.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +28,10 @@ pub(super) struct Window {
     /// committed.
     pending_gaps: Vec<(u64, u64)>,
     slots: VecDeque<Slot>,
-    /// Unfinished events before `base`, and committed ones that still link a key's queue.
+    /// Unfinished events before `base`, those that the scout has taken, and committed ones that still link a key's queue. They take
+    /// precedence over `slots`.
     aside: BTreeMap<u64, Slot>,
+    scout: Scout,
     /// The offset of the last event in each key's queue. Never iterated.
     key_tails: BTreeMap<KeyHash, u64>,
     /// The offsets that were acked before they entered the window: in earlier epochs, or by a commit in this one.
@@ -121,6 +126,9 @@ impl Slot {
         phase: Phase::Acked,
     };
 
+    /// Takes the place of an event that the scout has taken.
+    const TAKEN: Slot = Slot { phase: Phase::Committed, ..Slot::EMPTY };
+
     /// Whether the slot can be dropped.
     fn is_removable(&self) -> bool {
         self.phase == Phase::Committed && !self.behind
@@ -135,6 +143,7 @@ impl Window {
             pending_gaps: Vec::new(),
             slots: VecDeque::new(),
             aside: BTreeMap::new(),
+            scout: Scout::default(),
             key_tails: BTreeMap::new(),
             acked_before: cursor,
             failed_before: failed,
@@ -272,43 +281,57 @@ impl Window {
     ) -> Vec<(u64, u64)> {
         let mut position = base;
         let mut passed = Vec::new();
-        for EventSummary { gap_before, key_hash, lane, bytes, expires, skipped } in events.iter().copied() {
+        for event in events {
             let before = position;
-            let offset = position + gap_before;
+            let offset = position + event.gap_before;
             position = offset + 1;
             if offset < self.next_offset() {
                 continue;
             }
             if before <= self.next_offset() {
-                passed.extend(self.skip_gap(offset, config));
+                self.skip_gaps(offset, config, &mut passed);
             }
             if self.next_offset() < offset || self.free_slots(config) == 0 {
                 break;
             }
             self.wanted = false;
-            let key_hash = if config.keyed { key_hash } else { 0 };
-            let failed = self.failed_before.remove(&offset);
-            let failures = failed.map_or(0, |failed| failed.count);
-            let is_parked = self.parked_before.remove(&offset);
-            let entered = match (skipped || is_parked) && !self.acked_before.contains(offset) {
-                // A filtered event joins no key's queue, so it blocks nothing.
-                true => Phase::Acked,
-                false => self.enqueue(offset, key_hash),
-            };
-            let (phase, attempt) = match entered {
-                Phase::Ready => self.first_phase(now, offset, failed),
-                phase => (phase, failures),
-            };
-            let behind = phase == Phase::Waiting;
-            let blame = Blame::inherited(failures, config);
-            let slot = Slot { key_hash, lane, bytes, expires, next: None, behind, attempt, failures, blame, phase };
+            let is_taken = self.aside.contains_key(&offset);
+            let slot = if is_taken { Slot::TAKEN } else { self.admit(now, offset, event, config, &mut first) };
             self.slots.push_back(slot);
-            if !is_parked && !matches!(phase, Phase::Waiting | Phase::Committed) {
-                first(offset, phase);
-            }
         }
         self.trim();
         passed
+    }
+
+    /// Appends an event to its key's queue, and returns its slot. Calls `first` as [`Window::extend`] describes.
+    fn admit(
+        &mut self,
+        now: Instant,
+        offset: u64,
+        event: &EventSummary,
+        config: &Config,
+        first: &mut impl FnMut(u64, Phase),
+    ) -> Slot {
+        let EventSummary { key_hash, lane, bytes, expires, skipped, .. } = *event;
+        let key_hash = if config.keyed { key_hash } else { 0 };
+        let failed = self.failed_before.remove(&offset);
+        let failures = failed.map_or(0, |failed| failed.count);
+        let is_parked = self.parked_before.remove(&offset);
+        let entered = match (skipped || is_parked) && !self.acked_before.contains(offset) {
+            // A filtered event joins no key's queue, so it blocks nothing.
+            true => Phase::Acked,
+            false => self.enqueue(offset, key_hash),
+        };
+        let (phase, attempt) = match entered {
+            Phase::Ready => self.first_phase(now, offset, failed),
+            phase => (phase, failures),
+        };
+        if !is_parked && !matches!(phase, Phase::Waiting | Phase::Committed) {
+            first(offset, phase);
+        }
+        let behind = phase == Phase::Waiting;
+        let blame = Blame::inherited(failures, config);
+        Slot { key_hash, lane, bytes, expires, next: None, behind, attempt, failures, blame, phase }
     }
 
     /// Returns the unacked events within first..=last that have failed and have not entered the window yet.
@@ -345,6 +368,19 @@ impl Window {
             Some(failed) if failed.due > now => (Phase::Backoff(failed.due), failed.count),
             Some(failed) => (Phase::Ready, failed.count),
             None => (Phase::Ready, 0),
+        }
+    }
+
+    /// Skips deleted offsets up to `end`, except those of events that the scout took before their deletion. Adds them to `passed`.
+    fn skip_gaps(&mut self, end: u64, config: &Config, passed: &mut Vec<(u64, u64)>) {
+        while self.next_offset() < end {
+            let taken = self.aside.range(self.next_offset()..end).next().map(|(offset, _)| *offset);
+            passed.extend(self.skip_gap(taken.unwrap_or(end), config));
+            if taken != Some(self.next_offset()) || self.free_slots(config) == 0 {
+                return;
+            }
+            self.slots.push_back(Slot::TAKEN);
+            self.wanted = false;
         }
     }
 
@@ -410,6 +446,7 @@ impl Window {
     pub(super) fn deliver(&mut self, offset: u64, consumer: ConsumerId, deadline: Instant) -> (u32, u32) {
         let was = self.change(offset, Phase::InFlight(consumer, deadline));
         assert_eq!(was, Phase::Ready, "only ready events are delivered");
+        self.scout.on_delivery();
         let slot = self.slot(offset);
         slot.attempt = slot.attempt.saturating_add(1);
         (slot.attempt, slot.bytes)
@@ -560,7 +597,7 @@ impl Window {
 
     /// Returns an event's slot in its key's queue, ignoring any slot in `redelivered`.
     fn queue_slot(&mut self, offset: u64) -> &mut Slot {
-        if offset < self.base {
+        if offset < self.base || self.aside.contains_key(&offset) {
             return self.aside.get_mut(&offset).expect("unfinished and linking slots are kept");
         }
         let index = offset.checked_sub(self.base).and_then(|index| usize::try_from(index).ok());

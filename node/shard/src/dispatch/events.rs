@@ -54,12 +54,19 @@ pub(super) struct Selection {
     filter: Option<Filter>,
     /// Empty unless the group is fair.
     fair_header: String,
+    /// The text of `filter`.
+    conditions: String,
 }
 
 impl Selection {
     pub(super) fn of(settings: &GroupSettings) -> Selection {
         // The registry rejects invalid filters, so parsing cannot fail.
-        Selection { filter: Filter::of(settings).unwrap_or_default(), fair_header: settings.fair_header().to_owned() }
+        let filter = Filter::of(settings).unwrap_or_default();
+        Selection { filter, fair_header: settings.fair_header().to_owned(), conditions: settings.filter().to_owned() }
+    }
+
+    pub(super) fn differs_from(&self, other: &Selection) -> bool {
+        self.conditions != other.conditions || self.fair_header != other.fair_header
     }
 }
 

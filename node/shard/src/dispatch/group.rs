@@ -81,6 +81,12 @@ pub(super) async fn run(
             let detail = "a consumer group receives no further events of a partition until it finishes earlier ones";
             weft_host::capacity::reached("aside_events_max", detail);
         }
+        if task.config.is_fair && task.core.is_fairness_limited() {
+            weft_host::capacity::reached(
+                "aside_events_max",
+                "a fair group does not see the events behind a backlog of that many keys",
+            );
+        }
         if !acks_run {
             task.record_handover();
         }
@@ -335,11 +341,13 @@ impl DispatchTask {
     }
 
     /// Applies the group's current settings. A new filter or fair header affects only events that were not yet read. Returns false if
-    /// key ordering was switched on: the events read so far are in no per-key queue, so the dispatch must restart.
+    /// the dispatch must restart, for example because key ordering was switched on and the events read so far are in no per-key queue.
     fn configure(&mut self) -> bool {
         let (config, selection) = config_of(&self.replica, self.topic, self.group);
+        // Events beyond a window are read twice, and must have the same lane and the same result of the filter both times.
+        let outdates_scouts = selection.differs_from(&self.selection) && self.core.has_scouted();
         self.selection = selection;
-        let can_continue = self.config.keyed || !config.keyed;
+        let can_continue = (self.config.keyed || !config.keyed) && !outdates_scouts;
         if config != self.config && can_continue {
             self.config = config;
             self.input(Input::Configure(config));

@@ -103,9 +103,10 @@ impl Dispatcher {
     }
 
     /// Requests events only while consumers have spare credit, so that memory use follows the consumers and not the
-    /// backlog. A fair group fills its windows, to find the other lanes behind a backlog. Waits until a quarter of the window is
+    /// backlog. A fair group fills its windows and reads past them, to find the other lanes behind a backlog. Waits until a quarter of the window is
     /// free, so that a batch is not read again for each event.
-    pub(super) fn request_events(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn request_events(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.scouts_pause_until.take_if(|until| *until <= now);
         let has_demand = self.ready_events() < self.consumers.free() && !self.config.paused;
         let reads_ahead = self.config.is_fair && !self.config.paused;
         let quarter = self.quarter();
@@ -114,14 +115,21 @@ impl Dispatcher {
                 continue;
             }
             let is_needed = has_demand && !self.queues.contains(*partition) && !self.holds.blocks(*partition);
-            if is_needed || window.reservations.awaits_events(window.next_offset()) {
+            let has_claims = window.reservations.awaits_events(window.frontier());
+            if is_needed || (has_claims && !self.config.is_fair) {
                 window.set_aside_slow_events(quarter, &self.config);
-            } else if !reads_ahead {
+            } else if !reads_ahead && !has_claims {
                 continue;
             }
             if window.free_slots(&self.config) >= quarter {
                 window.wanted = true;
+                window.forget_scout_request();
                 effects.push(Effect::WantMore { partition: *partition, from: window.next_offset() });
+            } else if self.config.is_fair
+                && (has_claims || self.scouts_pause_until.is_none())
+                && let Some(from) = window.scout_request(&self.config)
+            {
+                effects.push(Effect::WantMore { partition: *partition, from });
             }
         }
     }
