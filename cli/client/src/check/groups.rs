@@ -9,7 +9,7 @@ use weft_cli_base::output::plural;
 use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_proto::v1::KafkaGroup;
-use weft_sdk::{Client, FailingEvent, Topic, TopicDescription};
+use weft_sdk::{Client, FailingEvent, GroupDescription, Topic, TopicDescription};
 
 use super::warnings::waiting_handlers;
 
@@ -41,14 +41,18 @@ pub(super) async fn check(client: &Client) -> Vec<Finding> {
     let mut describes = describes.buffer_unordered(DESCRIBES_AT_ONCE);
 
     let mut failing = Vec::new();
+    let mut unattended = Vec::new();
     while let Ok(Some(described)) = timeout_at(until, describes.next()).await {
         if let Ok(described) = described {
             unchecked_topics -= 1;
+            unattended.extend(unattended_groups(&described));
             failing.extend(failing_groups(described));
         }
     }
 
     let mut found = findings(failing);
+    unattended.sort_by(|a, b| a.message.cmp(&b.message));
+    found.extend(unattended.into_iter().take(LISTED_MAX));
     match timeout_at(until, waiting_groups(client)).await {
         Ok(waiting) => found.extend(waiting),
         Err(_) => found.push(unchecked("the handlers and Kafka groups could not be listed in time".to_owned())),
@@ -118,6 +122,28 @@ fn idle_kafka_group(group: &KafkaGroup, acked_topics: &[Topic]) -> Option<Findin
     })
 }
 
+/// Reports the groups that have a backlog and no consumer, unless they are paused or have a handler, which has its own finding.
+fn unattended_groups(described: &TopicDescription) -> Vec<Finding> {
+    let Some(Topic { namespace, name: topic, .. }) = &described.topic else { return Vec::new() };
+    let mut found = Vec::new();
+    for GroupDescription { name, group, members, cursors, .. } in &described.groups {
+        let Some(group) = group else { continue };
+        let lag: u64 = cursors.iter().map(|cursor| cursor.lag).sum();
+        let is_paused = group.settings.as_ref().is_some_and(|settings| settings.paused());
+        if lag > 0 && members.is_empty() && group.handler.is_empty() && !is_paused {
+            found.push(Finding {
+                about: "groups",
+                verdict: Verdict::Warn,
+                message: format!("group {name} of topic {topic} has no consumer, and a lag of {lag}"),
+                remedy: format!(
+                    "start its consumers, or run `weft group delete {topic} {name} --namespace {namespace}`"
+                ),
+            });
+        }
+    }
+    found
+}
+
 /// Omits paused groups, whose events are not retried.
 fn failing_groups(described: TopicDescription) -> Vec<FailingGroup> {
     let topic = described.topic.unwrap_or_default();
@@ -164,8 +190,8 @@ fn unchecked(message: String) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use weft_proto::v1::KafkaGroupOffset;
-    use weft_sdk::{Group, GroupDescription, GroupSettings};
+    use weft_proto::v1::{GroupCursor, GroupMember, KafkaGroupOffset};
+    use weft_sdk::{Group, GroupSettings};
 
     use super::*;
 
@@ -190,6 +216,26 @@ mod tests {
         let [Finding { verdict: Verdict::Bad, message, remedy, .. }] = &found[..] else { panic!("{found:?}") };
         assert_eq!(message, "event 3/17 of topic orders has failed 6 times in group billing");
         assert_eq!(remedy, "weft group pending list orders billing --failed --namespace eu");
+    }
+
+    #[test]
+    fn reports_a_backlog_only_if_nothing_is_meant_to_consume_it() {
+        let behind = |name, is_paused| GroupDescription {
+            cursors: vec![GroupCursor { lag: 7, ..GroupCursor::default() }],
+            ..group(name, 0, is_paused)
+        };
+        let pushed = Group { handler: "shop.Audit/Handle".into(), ..Group::default() };
+        let groups = vec![
+            group("idle", 0, false),
+            behind("paused", true),
+            behind("billing", false),
+            GroupDescription { members: vec![GroupMember::default()], ..behind("consumed", false) },
+            GroupDescription { group: Some(pushed), ..behind("pushed", false) },
+        ];
+        let topic = Some(Topic { name: "orders".into(), ..Topic::default() });
+        let found = unattended_groups(&TopicDescription { topic, groups, ..TopicDescription::default() });
+        let [Finding { verdict: Verdict::Warn, message, .. }] = &found[..] else { panic!("{found:?}") };
+        assert_eq!(message, "group billing of topic orders has no consumer, and a lag of 7");
     }
 
     #[test]
