@@ -348,17 +348,18 @@ impl Dispatcher {
         let Config { max_deliveries, backoff, .. } = self.config;
         let window = self.window(partition);
         let blame = *window.blame(offset);
-        let would_park = max_deliveries.is_some_and(|max| window.failures(offset).saturating_add(1) >= max);
+        let attempts_left = max_deliveries.map_or(u32::MAX, |max| max.saturating_sub(window.failures(offset)));
 
         // A suspect that was not alone was still waiting for its turn in the session.
-        if !blame.is_sole && (would_park || blame.is_suspect()) {
+        if !blame.is_sole && (attempts_left <= 1 || blame.is_suspect()) {
             window.blame(offset).losses = Blame::SUSPECT_LOSSES;
             self.return_ready(place);
         } else if blame.is_suspect() {
             let roll = self.timers.roll();
             self.fail(now, place, |failures| backoff.pause(failures.saturating_sub(1), roll), why, effects);
         } else {
-            window.blame(offset).losses += 1;
+            // The last attempt must show whether the event is to blame.
+            window.blame(offset).losses = if attempts_left <= 2 { Blame::SUSPECT_LOSSES } else { blame.losses + 1 };
             self.fail(now, place, |_| Duration::ZERO, why, effects);
         }
     }

@@ -44,7 +44,7 @@
 //! as an ack for its key and for the cursor.
 //!
 //! **Suspects.** A lost consumer or a missed deadline does not show which event is to blame. An event that is lost in this way
-//! twice, or on its last attempt, becomes a suspect. Suspects go to one consumer, whose session passes them on one at a time. A further
+//! twice, or with one attempt left, becomes a suspect. Suspects go to one consumer, whose session passes them on one at a time. A further
 //! loss counts, and backs off or parks the event, only if the session has reported that the client had no other event, from any shard.
 //! This applies to consumers that send [`Input::Isolate`].
 //!

@@ -92,7 +92,7 @@ impl Dispatcher {
         };
         match proof {
             Proof::Identity => claimant.succeeds(holder),
-            Proof::Token if previous == consumer || self.are_shared(previous, consumer) => true,
+            Proof::Token if self.are_shared(previous, consumer) => true,
             // An event's deliveries in one epoch share their token, so one of this epoch may be that of an earlier attempt.
             Proof::Token if previous != UNCLAIMED && self.origin(place).0 == self.epoch => false,
             Proof::Token => claimant.uses_tokens && holder.uses_tokens,

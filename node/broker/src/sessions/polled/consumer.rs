@@ -169,7 +169,9 @@ impl PolledConsumer {
 
     /// Claims those of the deliveries that this consumer has not handed out, and waits for the result.
     async fn claim(&mut self, positions: &[DeliveryPosition]) -> Result<(), Error> {
-        let mut unknown: Vec<_> = positions.iter().copied().map(range_of).collect();
+        // The token of a waiting delivery is that of an earlier attempt.
+        let mut unknown: Vec<_> =
+            positions.iter().copied().filter(|it| !self.waiting.contains(*it)).map(range_of).collect();
         unknown.retain(|range| !self.fetched.contains(range));
         if unknown.is_empty() {
             return Ok(());

@@ -27,6 +27,10 @@ impl Prefetched {
         self.queue.is_empty()
     }
 
+    pub(super) fn contains(&self, position: DeliveryPosition) -> bool {
+        self.queue.iter().any(|(_, delivery)| delivery_position(delivery) == position)
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.queue.iter().map(|(_, delivery)| delivery.event.len() + size_of::<Delivery>()).sum()
     }

@@ -107,6 +107,7 @@ impl Subscription {
     /// Claims deliveries whose tokens a client has presented. The response is that of an ack.
     pub(in crate::sessions) fn claim(&mut self, request_id: u64, mut ranges: Vec<OffsetRange>) {
         ranges.iter_mut().for_each(|range| self.client_epochs.decode_range(range));
+        self.adopt(&ranges);
         self.send_confirmed(
             AckFrame { request_id, ranges, ..AckFrame::default() },
             None,
