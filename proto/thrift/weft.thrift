@@ -661,12 +661,12 @@ service Weft {
 
   /**
    * Fetches events for a consumer group, and makes this connection a consumer of the group. When the connection
-   * closes, its unacked events are immediately redelivered to other consumers. They count as failed deliveries unless
-   * leave was called first. */
+   * closes without leave, another one can settle or extend its events for 2 s, or until their ack deadline if the node
+   * stopped. They are then redelivered, and count as failed unless the node stopped. */
   list<Delivery> poll(1: PollRequest poll) throws (1: WeftError error),
   /**
    * Acks events so that they are not redelivered, and returns when that is committed. Throws FAILED_PRECONDITION if
-   * this connection does not hold some of the events; the others are still acked. */
+   * some events are redelivered or held by another open connection; the others are still acked. */
   void ack(1: list<string> tokens) throws (1: WeftError error),
   /** Like ack, with a result of up to 4 KiB for publishers that wait with HANDLED. */
   void ackWithResult(1: list<string> tokens, 2: binary result) throws (1: WeftError error),

@@ -5,6 +5,7 @@ mod handovers;
 mod jobs;
 mod limits;
 mod pending;
+mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

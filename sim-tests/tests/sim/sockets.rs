@@ -101,7 +101,8 @@ fn socket_closes_only_if_its_own_node_fails() {
 async fn crash_on_event(server: &str) -> anyhow::Result<bool> {
     let stream = TcpStream::connect(server.parse::<SocketAddr>()?).await?;
     let (mut socket, _) = client_async(format!("ws://{server}/v1/topics/{TOPIC}/groups/g/ws"), stream).await?;
-    Ok(matches!(timeout(ms(2_000), socket.next()).await, Ok(Some(Ok(Message::Text(_))))))
+    // The previous consumer has 2 s to claim the event.
+    Ok(matches!(timeout(ms(4_000), socket.next()).await, Ok(Some(Ok(Message::Text(_))))))
 }
 
 async fn crashing_consumers(shared: WorkloadContext) -> turmoil::Result {

@@ -21,7 +21,7 @@ use weft_sim::workload::{Phase, WorkloadContext};
 
 use crate::scenarios::{ms, plan, run_scenario, seeds, transfer_leadership};
 
-const TOPIC: &str = "exports";
+pub(super) const TOPIC: &str = "exports";
 const WEBHOOK_PORT: u16 = 9100;
 /// Outlasts the rolling restart, and the time for which a leader waits for claims.
 const LONG_JOB_MS: u64 = 16_000;
@@ -50,7 +50,7 @@ async fn until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
     panic!("timed out until {what}");
 }
 
-async fn until_acked(client: &Client, group: &str) {
+pub(super) async fn until_acked(client: &Client, group: &str) {
     let is_acked = async || {
         let description = client.groups().describe(TOPIC, group).await;
         description.is_ok_and(|it| it.cursors.first().is_some_and(|cursor| cursor.lag == 0))
@@ -59,7 +59,7 @@ async fn until_acked(client: &Client, group: &str) {
 }
 
 /// Creates the topic with two jobs of one key, and the groups.
-async fn prepare(shared: &WorkloadContext, groups: &[&str]) -> turmoil::Result<Client> {
+pub(super) async fn prepare(shared: &WorkloadContext, groups: &[&str]) -> turmoil::Result<Client> {
     let client = connect(shared).await;
     create_topic(&client, TOPIC, 1, Retention::default()).await;
     for group in groups {
@@ -75,7 +75,7 @@ async fn prepare(shared: &WorkloadContext, groups: &[&str]) -> turmoil::Result<C
 }
 
 /// Serves a webhook on this host, and binds it to a group. `respond` gets the headers of each event.
-async fn bind_webhook<F>(
+pub(super) async fn bind_webhook<F>(
     client: &Client,
     group: &str,
     respond: impl Fn(HeaderMap) -> F + Clone + Send + 'static,
@@ -113,7 +113,7 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 }
 
 /// Posts to a path below the group `http`, and returns the status and the body.
-async fn post(server: &str, path: &str, body: Value) -> turmoil::Result<(u16, Value)> {
+pub(super) async fn post(server: &str, path: &str, body: Value) -> turmoil::Result<(u16, Value)> {
     let stream = turmoil::net::TcpStream::connect(server.parse::<SocketAddr>()?).await?;
     let (sender, connection) = h2::client::handshake(stream).await?;
     tokio::spawn(connection);

@@ -340,6 +340,29 @@ async fn unacked_events_are_redelivered_after_disconnect() {
     fixture.node.stop().await;
 }
 
+#[tokio::test]
+async fn a_client_settles_its_events_after_reconnecting() {
+    let fixture = TestCluster::start().await;
+    fixture.node.topic(1).await;
+    let mut first = fixture.connect();
+    for data in ["running", "next"] {
+        first.publish("t", event(data)).await.expect("published");
+    }
+    let taken = first.poll("g", 1).await.expect("an event");
+    let mut second = fixture.connect();
+    let stolen = second.ack(&[&taken[0]]).await.map_err(|error| error.code());
+    assert_eq!(stolen, Err(ErrorCode::FailedPrecondition), "its own connection is still open");
+
+    drop(first);
+    let tokens = vec![taken[0].token.clone()];
+    let claimed = async { while second.call::<()>("extend", vec![tokens.write(Form::Plain)]).await.is_err() {} };
+    timeout(TIMEOUT, claimed).await.expect("the node has noticed the closed connection");
+    second.ack(&[&taken[0]]).await.expect("acked");
+    let next = second.poll("g", 1).await.expect("the next of its key");
+    assert_eq!((data(&next[0]), next[0].attempt), (&b"next"[..], 1));
+    fixture.node.stop().await;
+}
+
 /// Each shard sends a consumer at least one event, however few it requested, so events queue on the node.
 #[tokio::test]
 async fn queued_events_do_not_expire_before_they_are_polled() {
