@@ -14,6 +14,10 @@ use crate::{
     TIME_BYTES_MAX,
 };
 
+/// A flag in a batch's origin codec: the topic's size limit was applied to the batch as its Kafka producer compressed it, so only
+/// [`EVENT_BYTES_MAX`] limits its events. Set from feature level 7.
+pub const LIMITED_COMPRESSED: u8 = 0x80;
+
 /// A batch whose header and envelope table have been checked. Cheap to clone: the bytes are shared.
 ///
 /// The records may be compressed. Only the methods that read them, such as `plain`, `records` and `decode`, decompress.
@@ -104,10 +108,15 @@ impl Batch {
 
     /// The ID of the codec that a Kafka producer used, or 0 if none is recorded.
     pub fn origin_codec(&self) -> u8 {
+        self.origin() & !LIMITED_COMPRESSED
+    }
+
+    fn origin(&self) -> u8 {
         self.compact_table().map_or(0, |table| table.origin())
     }
 
-    /// Returns the batch as nodes store it from feature level 5 on, with `origin_codec` recorded.
+    /// Returns the batch as nodes store it from feature level 5 on, with `origin_codec` recorded. That can include
+    /// [`LIMITED_COMPRESSED`].
     ///
     /// An uncompressed or corrupt batch is returned unchanged, as is one that would gain nothing.
     pub fn with_compact_table(&self, origin_codec: u8) -> Batch {
@@ -167,9 +176,10 @@ impl Batch {
     }
 
     /// Whether no event is larger than `event_bytes_max`. The time that a packer fills in does not count, nor do the
-    /// headers of a dead letter that exceeds [`EVENT_BYTES_MAX`] only because of them.
+    /// headers of a dead letter that exceeds [`EVENT_BYTES_MAX`] only because of them. A batch with [`LIMITED_COMPRESSED`]
+    /// has passed its topic's limit already.
     pub fn fits(&self, event_bytes_max: u32) -> bool {
-        let max = event_bytes_max as usize;
+        let max = if self.origin() & LIMITED_COMPRESSED == 0 { event_bytes_max as usize } else { EVENT_BYTES_MAX };
         let is_copy = || self.decode(0).is_ok_and(|event| crate::is_copy_of_largest(&event, max));
         self.sizes.record_max as usize <= max + TIME_BYTES_MAX
             || (max >= EVENT_BYTES_MAX && self.count() == 1 && is_copy())
@@ -222,7 +232,7 @@ impl Batch {
     /// See [`Batch::plain`].
     pub fn parts(&self, runs: &[Range<u32>]) -> Result<Vec<Bytes>, BatchError> {
         if self.has_compact_table() {
-            let compact = |part: Bytes| Ok(Batch::parse(part)?.with_compact_table(self.origin_codec()).bytes);
+            let compact = |part: Bytes| Ok(Batch::parse(part)?.with_compact_table(self.origin()).bytes);
             return self.with_standard_table()?.parts(runs)?.into_iter().map(compact).collect();
         }
         let plain = self.plain()?.bytes;

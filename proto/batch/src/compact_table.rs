@@ -153,6 +153,17 @@ mod tests {
     }
 
     #[test]
+    fn golden_flag_exempts_a_batch_and_its_parts_from_the_limit_of_events() {
+        let standard = standard(Compression::Lz4, &[(1, 1, 0); 50]);
+        assert!(!standard.with_compact_table(4).fits(100));
+
+        let limited = standard.with_compact_table(4 | crate::LIMITED_COMPRESSED);
+        assert_eq!((limited.bytes()[HEADER_BYTES + ORIGIN_AT], limited.origin_codec()), (0x84, 4));
+        assert!(limited.fits(100));
+        assert!(Batch::parse(limited.parts(&[0..20, 30..50]).unwrap().remove(1)).unwrap().fits(100));
+    }
+
+    #[test]
     fn an_uncompressed_batch_keeps_its_table() {
         assert!(!standard(Compression::None, &[(1, 1, 0); 50]).with_compact_table(4).has_compact_table());
     }

@@ -26,7 +26,7 @@ mod record;
 mod reply;
 
 pub use bare::BareEvent;
-pub use batch::{Batch, Envelopes, Records, check, has_compact_table};
+pub use batch::{Batch, Envelopes, LIMITED_COMPRESSED, Records, check, has_compact_table};
 pub use compression::COMPRESSIONS;
 pub use envelope::{ENVELOPE_BYTES, Envelope, key_hash, type_hash};
 pub use error::BatchError;

@@ -115,7 +115,7 @@ pub(super) const DEFINITIONS: &[Definition] = {
         other_version("errors.deadletterqueue.group.enable", Boolean),
         other_version(
             "max.decompressed.message.bytes",
-            Unenforced(EVENT_BYTES_MAX as i64, "set max.message.bytes, which Weft applies to uncompressed records"),
+            Unenforced(EVENT_BYTES_MAX as i64, "Weft accepts up to 8 MiB in a compressed batch"),
         ),
         other_version("message.downconversion.enable", Boolean),
         other_version("message.format.version", Text),

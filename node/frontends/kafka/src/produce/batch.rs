@@ -1,10 +1,12 @@
 //! Checks one record batch of a Produce request, and packs it within the memory budget.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
-use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, Batch, Producer};
+use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, Batch, EVENT_BYTES_MAX, LIMITED_COMPRESSED, Producer};
 use weft_broker::sessions::{BatchMemory, BatchPipeline};
 use weft_kafka_wire::ErrorCode;
-use weft_kafka_wire::records::{BatchProducer, Codec, RecordBatch, RecordsError};
+use weft_kafka_wire::records::{BATCH_HEADER_BYTES, BatchProducer, RecordBatch, RecordsError};
 use weft_proto::internal::v1::TopicRecord;
 
 use super::errors::ProduceError;
@@ -69,15 +71,23 @@ impl<'a> ProducedBatch<'a> {
         self.records.payload.len() + (self.count() as usize).min(BATCH_EVENTS_MAX) * weft_batch::ENVELOPE_BYTES
     }
 
+    /// Whether the batch is compressed, stays so in the topic, and has at most `max.message.bytes`.
+    fn fits_compressed(&self, topic: &TopicRecord) -> bool {
+        self.records.codec.is_some()
+            && !matches!(TopicCompression::of(topic), TopicCompression::Uncompressed)
+            && BATCH_HEADER_BYTES + self.records.payload.len() <= topic.event_bytes_max as usize
+    }
+
     /// Converts the records, validates them against the topic's schema, and returns the packed batch with the memory that covers it.
     ///
     /// The converted size is not known in advance. A first attempt reserves memory for a typical batch, and a second one for
-    /// the largest.
+    /// the largest. With `limits_compressed`, a compressed batch within the topic's size limit can have larger records, as in Kafka.
     pub(super) async fn pack(
         &self,
         pipeline: &BatchPipeline,
         topic: &TopicRecord,
         append_time_ms: Option<i64>,
+        limits_compressed: bool,
     ) -> Result<(Bytes, BatchMemory), ProduceError> {
         let count = self.count() as usize;
         if count > BATCH_EVENTS_MAX {
@@ -91,11 +101,20 @@ impl<'a> ProducedBatch<'a> {
         let ratio = if is_compressed { EXPECTED_RATIO } else { 2 };
         let expected_bytes = self.records.payload.len() * ratio + count * RECORD_GROWTH_BYTES;
 
+        let mut can_exceed_limit = limits_compressed && self.fits_compressed(topic);
+        let mut origin = self.records.codec.map(|codec| codec as u8);
+        let mut limits = Cow::Borrowed(topic);
         let mut bytes_max = (ATTEMPT_BYTES_MIN + expected_bytes).min(BATCH_BYTES_MAX);
         loop {
             let memory = pipeline.reserve(BUFFERS * bytes_max).await;
-            let options =
-                PackOptions { topic, producer: self.producer, append_time_ms, compression, takes_ids, bytes_max };
+            let options = PackOptions {
+                topic: &limits,
+                producer: self.producer,
+                append_time_ms,
+                compression,
+                takes_ids,
+                bytes_max,
+            };
             let packed = pack_records(&self.records, options);
             if bytes_max > YIELD_BYTES {
                 tokio::task::yield_now().await;
@@ -103,8 +122,8 @@ impl<'a> ProducedBatch<'a> {
             match packed {
                 Ok(packed) => {
                     let violations = pipeline.schema_violations(topic, &packed).await;
-                    let packed = match self.records.codec {
-                        Some(codec) => with_origin(packed, codec),
+                    let packed = match origin {
+                        Some(origin) => with_origin(packed, origin),
                         None => packed,
                     };
                     return ProduceError::of_records(violations).map_or(Ok((packed, memory)), Err);
@@ -118,6 +137,11 @@ impl<'a> ProducedBatch<'a> {
                 }
                 Err(PackError::Malformed(error)) => return Err(error.into()),
                 Err(PackError::Unpackable(error)) => return Err(error.into()),
+                Err(PackError::Rejected { .. }) if can_exceed_limit => {
+                    can_exceed_limit = false;
+                    origin = origin.map(|codec| codec | LIMITED_COMPRESSED);
+                    limits.to_mut().event_bytes_max = EVENT_BYTES_MAX as u32;
+                }
                 Err(PackError::Rejected { mut errors, others }) => {
                     errors.extend(pipeline.schema_violations(topic, &others).await);
                     return Err(ProduceError::of_records(errors).expect("a rejected batch has an invalid record"));
@@ -128,8 +152,8 @@ impl<'a> ProducedBatch<'a> {
 }
 
 /// Records the producer's codec, which needs the compact table.
-fn with_origin(packed: Bytes, codec: Codec) -> Bytes {
-    Batch::parse(packed.clone()).map_or(packed, |batch| batch.with_compact_table(codec as u8).bytes().clone())
+fn with_origin(packed: Bytes, origin: u8) -> Bytes {
+    Batch::parse(packed.clone()).map_or(packed, |batch| batch.with_compact_table(origin).bytes().clone())
 }
 
 fn to_producer(producer: BatchProducer) -> Option<Producer> {

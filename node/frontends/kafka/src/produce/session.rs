@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_registry::access::Resource;
@@ -178,7 +179,8 @@ impl SessionState {
         let is_local = progress.scope(topic, partition)? == RequestScope::ThisNode;
         progress.admit(&self.pipeline, topic, batch.quota_bytes()).await?;
         let append_time_ms = uses_append_time(topic).then(|| progress.context.frontend.backends.host.wall().0);
-        let (packed, memory) = batch.pack(&self.pipeline, topic, append_time_ms).await?;
+        let limits_compressed = progress.context.view().registry.supports(Feature::CompressedBatchLimits);
+        let (packed, memory) = batch.pack(&self.pipeline, topic, append_time_ms, limits_compressed).await?;
         // Like Kafka, a partition that has forgotten a producer lets it continue. Only the producer's oldest batch may do so,
         // or it would overtake the earlier ones.
         let is_oldest = position == Some(BatchPosition::Resend);

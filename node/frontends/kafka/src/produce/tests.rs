@@ -8,7 +8,7 @@ use weft_kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use weft_kafka_wire::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
 };
-use weft_kafka_wire::records::{BatchProducer, BatchWriter, RecordHeader};
+use weft_kafka_wire::records::{BatchProducer, BatchWriter, Codec, RecordHeader, compress_batch};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DeleteTopic, SetQuota, SetSchema};
 use weft_proto::v1::{Compatibility, Quota, SchemaDefinition, schema_definition};
@@ -111,6 +111,20 @@ async fn an_idempotent_producer_stores_each_batch_once() {
         (sequenced(0, 6), Err(ErrorCode::INVALID_PRODUCER_EPOCH)),
     ] {
         assert_eq!(fixture.produce(&[batch]).await, [expected]);
+    }
+}
+
+#[tokio::test]
+async fn the_size_limit_applies_to_a_compressed_batch_and_8_mib_to_its_records() {
+    let mut fixture = Fixture::start().await;
+    let compressed = |value: &str, codec| Bytes::from(compress_batch(&batch(None, &["1", value]), codec).unwrap());
+    let large = "1".repeat(3 << 20);
+    let accepted = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd].map(|codec| compressed(&large, codec));
+    assert_eq!(fixture.produce(&accepted).await, [Ok(0), Ok(2), Ok(4), Ok(6)]);
+
+    let scattered = (0..300_000_u64).map(|number| format!("{:016x}", weft_batch::key_hash(&number.to_le_bytes())));
+    for value in [scattered.collect(), "1".repeat((8 << 20) + 100)] {
+        assert_eq!(fixture.produce(&[compressed(&value, Codec::Lz4)]).await, [Err(ErrorCode::MESSAGE_TOO_LARGE)]);
     }
 }
 
