@@ -7,6 +7,7 @@
 //! | `events/CLUSTER-TOPIC/PARTITION/…` | A partition's stored batches, concatenated unchanged (`format::object`). Immutable |
 //! | `delayed/CLUSTER-TOPIC/PARTITION/…` | A partition's delayed events, numbered from 0, in the same format |
 //! | `backups/ID.json` | The manifest: the backup's objects and all definitions (`format::manifest`). Written last |
+//! | `backups/key-check.age` | Exists if the objects and manifests are encrypted (`store::encryption`). Written first |
 //! | `locks/ID.KIND` | Exists while a backup or a prune runs (`store::lock`) |
 //!
 //! [`create()`] writes a backup, [`verify()`] checks its hashes, and [`restore()`] copies it into a cluster. They run
@@ -42,4 +43,5 @@ pub use error::Error;
 pub use format::manifest::BackupSummary;
 pub use restore::pause::PausedWork;
 pub use restore::{RestoreOptions, RestoreReport, restore};
+pub use store::encryption::BackupKey;
 pub use store::location::{BackupLocation, list_backups as list};

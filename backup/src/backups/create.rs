@@ -66,6 +66,7 @@ pub async fn create(
     on_wait: WaitNotice,
 ) -> Result<BackupReport, Error> {
     let status = client.cluster().status().await?;
+    location.claim().await?;
     let lock = LocationLock::acquire(location, LockKind::Backup).await?;
     let run = BackupRun {
         client,
@@ -136,6 +137,8 @@ impl BackupRun<'_> {
         };
 
         let (head, text) = manifest.write(&id, created_ms, self.snapshot_ms, &self.cluster, self.successor);
+        // The first backups of a location can have begun together, with different keys.
+        self.location.claim().await?;
         lock.while_held(self.location.finish(&id, text)).await?;
 
         let mut warnings = self.warnings;

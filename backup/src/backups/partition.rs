@@ -252,7 +252,7 @@ impl PartitionBackup {
         writer.omits_events = full.omits_events;
         let Some((object, bytes)) = run_hashing(full.bytes.len(), move || full.finish()).await else { return Ok(None) };
         self.written += object.bytes;
-        self.location.put(&paths::object(&directory, self.reader.partition as usize, &object), bytes).await?;
+        self.location.put_data(&paths::object(&directory, self.reader.partition as usize, &object), bytes).await?;
         Ok(Some(object))
     }
 }

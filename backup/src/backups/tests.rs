@@ -2,14 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
+use age::secrecy::ExposeSecret;
 use weft_batch::{Batch, Limits, Packer, Stamp};
 use weft_proto::v1::Event;
 
+use crate::backups::prune::{PruneOptions, prune};
 use crate::backups::verify::verify;
 use crate::callbacks::Progress;
 use crate::error::Error;
 use crate::format::manifest::{Manifest, Partition, Topic};
 use crate::format::object::ObjectWriter;
+use crate::store::encryption::BackupKey;
 use crate::store::location::{BackupLocation, list_backups};
 use crate::store::paths;
 
@@ -34,7 +37,7 @@ async fn back_up(location: &BackupLocation, directory: &Path, id: &str) -> Vec<P
         writer.push(&batch(base_offset));
         let (object, bytes) = writer.finish().expect("it has a batch");
         let path = paths::object(&paths::topic(CLUSTER, 7), 0, &object);
-        location.put(&path, bytes).await.expect("written");
+        location.put_data(&path, bytes).await.expect("written");
         paths.push(directory.join(path.to_string()));
         partition.objects.push(object);
     }
@@ -68,6 +71,11 @@ async fn verify_reports_corrupt_objects_and_their_events() {
     );
     let held = location.list_objects(&paths::topic(CLUSTER, 7)).await.expect("listed");
     assert_eq!(held[&0].len(), 2, "the same events are there once");
+    let truncated = directory.path().join(paths::object(&paths::topic(CLUSTER, 8), 0, &held[&0][0]).as_ref());
+    std::fs::create_dir_all(truncated.parent().expect("a partition")).expect("created");
+    std::fs::write(truncated, "short").expect("written");
+    let listed = location.list_objects(&paths::topic(CLUSTER, 8)).await.expect("listed");
+    assert!(listed.is_empty(), "a truncated object must be written again");
     let verified = verify(&location, None, silent()).await.expect("read");
     assert_eq!((verified.backups, verified.objects, verified.damaged.len()), (2, 2, 0));
 
@@ -83,6 +91,68 @@ async fn verify_reports_corrupt_objects_and_their_events() {
     assert_eq!(damaged[2].events, "default/orders, partition 0, offsets 5 to 9");
     assert_eq!(damaged[2].backups, [FIRST, SECOND]);
     assert!(matches!(list_backups(&location).await, Err(Error::Damaged(_))));
+}
+
+async fn open(directory: &Path, key: Option<&str>) -> Result<BackupLocation, Error> {
+    let location = BackupLocation::open(directory.to_str().expect("a plain name"), true)?;
+    location.with_key(key.map(BackupKey::parse).transpose()?).await
+}
+
+fn new_key() -> String {
+    age::x25519::Identity::generate().to_string().expose_secret().to_owned()
+}
+
+#[tokio::test]
+async fn encrypted_backups_are_listed_verified_and_pruned() -> Result<(), Box<dyn std::error::Error>> {
+    let post_quantum = age::pq::Identity::generate().to_string().expose_secret().to_owned();
+    for key in [format!("# created today\n{}\n", new_key()), post_quantum] {
+        let directory = tempfile::tempdir()?;
+        let location = open(directory.path(), Some(&key)).await?;
+        location.claim().await?;
+        let paths = back_up(&location, directory.path(), FIRST).await;
+        back_up(&location, directory.path(), SECOND).await;
+        for path in [&paths[0], &directory.path().join(format!("backups/{FIRST}.json"))] {
+            assert!(std::fs::read(path)?.starts_with(b"age-encryption.org/v1\n"), "{path:?}");
+        }
+
+        let location = open(directory.path(), Some(&key)).await?;
+        assert_eq!(list_backups(&location).await?.len(), 2);
+        assert_eq!(location.list_objects(&paths::topic(CLUSTER, 7)).await?[&0].len(), 2, "the next backup reuses them");
+        let options = PruneOptions { keep_last: 1.try_into()?, keep_within: Default::default(), dry_run: false };
+        let pruned = prune(&location, &options).await?;
+        assert_eq!((pruned.deleted, pruned.objects), (vec![FIRST.to_owned()], 0));
+        assert_eq!(verify(&location, None, silent()).await?.damaged, []);
+
+        let mut bytes = std::fs::read(&paths[0])?;
+        *bytes.last_mut().expect("it has a tag") ^= 1;
+        std::fs::write(&paths[0], bytes)?;
+        let damaged = verify(&location, None, silent()).await?.damaged;
+        assert_eq!(Vec::from_iter(damaged.iter().map(|it| it.why.as_str())), ["it cannot be decrypted"]);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_location_accepts_only_the_key_of_its_first_backup() -> Result<(), Box<dyn std::error::Error>> {
+    let key = new_key();
+    let refused = async |directory: &Path, key: Option<&str>| open(directory, key).await.expect_err("no").to_string();
+
+    let encrypted = tempfile::tempdir()?;
+    let concurrent = open(encrypted.path(), None).await?;
+    open(encrypted.path(), Some(&key)).await?.claim().await?;
+    assert!(concurrent.claim().await.is_err());
+    assert!(refused(encrypted.path(), None).await.contains("is encrypted; pass its key"));
+    assert!(refused(encrypted.path(), Some(&new_key())).await.contains("another key"));
+    for invalid in ["", "age1public", &format!("{key}\n{}", new_key())] {
+        assert!(refused(encrypted.path(), Some(invalid)).await.contains("age-keygen"));
+    }
+
+    let plain = tempfile::tempdir()?;
+    back_up(&open(plain.path(), None).await?, plain.path(), FIRST).await;
+    assert!(refused(plain.path(), Some(&key)).await.contains("has unencrypted data"));
+    std::fs::remove_file(plain.path().join(format!("backups/{FIRST}.json")))?;
+    assert!(refused(plain.path(), Some(&key)).await.contains("has unencrypted data"), "as after an interruption");
+    Ok(())
 }
 
 #[tokio::test]

@@ -158,9 +158,11 @@ async fn check_object(
     needed: RequiredObject,
     progress: &Progress,
 ) -> Result<Option<CorruptObject>, Error> {
-    let why = match location.get(&path).await? {
-        None => "it is missing".to_owned(),
-        Some(bytes) => {
+    let why = match location.get(&path).await {
+        Err(Error::Damaged(_)) => "it cannot be decrypted".to_owned(),
+        Err(error) => return Err(error),
+        Ok(None) => "it is missing".to_owned(),
+        Ok(Some(bytes)) => {
             progress(bytes.len() as u64);
             match needed.object.check(&bytes) {
                 Ok(()) => return Ok(None),

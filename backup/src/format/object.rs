@@ -65,13 +65,12 @@ impl Object {
         format!("{first:020}-{end:020}-{term}-{index}-{bytes}{missing}-{sha256}")
     }
 
-    /// Parses a file's name. Returns `None` if it is not an object's name, or if the file's size, `bytes`, does not
-    /// match.
-    pub(crate) fn parse(name: &str, bytes: u64) -> Option<Object> {
+    /// Parses a file's name. Returns `None` if it is not an object's name.
+    pub(crate) fn parse(name: &str) -> Option<Object> {
         let (numbers, sha256) = name.rsplit_once('-')?;
         let numbers: Result<Vec<u64>, _> = numbers.split('-').map(str::parse).collect();
         let numbers = numbers.ok()?;
-        let [first, end, term, index, ..] = numbers[..] else { return None };
+        let [first, end, term, index, bytes, ..] = numbers[..] else { return None };
         let missing = numbers.get(5).copied().unwrap_or(0);
         let object = Object { first, end, missing, term, index, bytes, sha256: sha256.to_owned(), part_of: None };
         // An editor's copy of an object, such as `NAME~`, has the same size.
@@ -195,10 +194,9 @@ mod tests {
     #[test]
     fn object_round_trips_through_its_name() {
         let object = object(5, 90, 2);
-        assert_eq!(Object::parse(&object.name(), 9), Some(object.clone()));
-        assert_eq!(Object::parse(&object.name(), 8), None, "a truncated object must be written again");
+        assert_eq!(Object::parse(&object.name()), Some(object.clone()));
         for wrong in ["", "5-90-2-90-9-ab", &object.name()[1..], "a-b-c-d-e-f"] {
-            assert_eq!(Object::parse(wrong, 9), None, "{wrong:?}");
+            assert_eq!(Object::parse(wrong), None, "{wrong:?}");
         }
     }
 
@@ -213,7 +211,7 @@ mod tests {
         let (object, bytes) = writer.finish().expect("it has batches");
         assert_eq!((object.first, object.end, object.events()), (5, 3_004, 2_000));
         assert!(object.name().contains(&format!("-{}-999-", bytes.len())), "{}", object.name());
-        assert_eq!(Object::parse(&object.name(), object.bytes), Some(object));
+        assert_eq!(Object::parse(&object.name()), Some(object));
     }
 
     #[test]

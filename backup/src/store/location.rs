@@ -11,13 +11,14 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use weft_common::address::redact_url;
 
 use crate::callbacks::WaitNotice;
-use crate::concurrent::run_blocking;
+use crate::concurrent::{run_blocking, run_hashing};
 use crate::error::{Error, explained};
 use crate::format::manifest::{BackupSummary, HEAD_BYTES_MAX, Manifest};
 use crate::format::object::Object;
 use crate::ids::is_id;
+use crate::store::encryption::{BackupKey, OVERHEAD_BYTES_MIN};
 use crate::store::outage::is_full;
-use crate::store::paths::{BACKUPS, MANIFEST, is_topic, manifest};
+use crate::store::paths::{BACKUPS, KEY_CHECK, MANIFEST, is_topic, manifest};
 use crate::store::stores::{ListedFile, Stores};
 use crate::store::{directory, s3};
 
@@ -27,6 +28,7 @@ pub struct BackupLocation {
     stores: Stores,
     url: Arc<str>,
     on_wait: Option<WaitNotice>,
+    key: Option<Arc<BackupKey>>,
 }
 
 impl fmt::Debug for BackupLocation {
@@ -63,12 +65,45 @@ impl BackupLocation {
             // A new backup must not depend on objects under another prefix.
             stores.encoded = None;
         }
-        Ok(BackupLocation { stores, url: url.into(), on_wait: None })
+        Ok(BackupLocation { stores, url: url.into(), on_wait: None, key: None })
     }
 
     /// Sets the receiver of notices about an outage of the store. An operation on S3 is retried for two minutes.
     pub fn with_notices(self, on_wait: WaitNotice) -> BackupLocation {
         BackupLocation { on_wait: Some(on_wait), ..self }
+    }
+
+    /// Sets the key with which the location is encrypted, or `None` if it is not. An empty location accepts either.
+    ///
+    /// # Errors
+    /// `Refused` if the key is missing or wrong, or if the location has unencrypted data.
+    pub async fn with_key(self, key: Option<BackupKey>) -> Result<BackupLocation, Error> {
+        let location = BackupLocation { key: key.map(Arc::new), ..self };
+        location.check_key().await?;
+        Ok(location)
+    }
+
+    /// Checks the key, and returns whether the location is encrypted already.
+    async fn check_key(&self) -> Result<bool, Error> {
+        let problem = match (self.get_stored(&KEY_CHECK.into()).await?, &self.key) {
+            (None, None) => return Ok(false),
+            (None, Some(_)) if self.list(BACKUPS).await?.is_empty() && self.all_objects().await?.is_empty() => {
+                return Ok(false);
+            }
+            (Some(check), Some(key)) if key.decrypt(&check).is_ok() => return Ok(true),
+            (None, Some(_)) => "has unencrypted data; omit --key-file, or use a new location for encrypted backups",
+            (Some(_), None) => "is encrypted; pass its key with --key-file",
+            (Some(_), Some(_)) => "is encrypted with another key; pass that one with --key-file",
+        };
+        Err(Error::Refused(format!("{} {problem}", self.url)))
+    }
+
+    /// Marks an empty location as encrypted if there is a key. Fails like [`Self::with_key`] if another backup has been first.
+    pub(crate) async fn claim(&self) -> Result<(), Error> {
+        if !self.check_key().await? && self.key.is_some() {
+            self.put_data(&KEY_CHECK.into(), Bytes::new()).await?;
+        }
+        Ok(())
     }
 
     /// Returns an empty location in this process's memory, for tests.
@@ -78,6 +113,7 @@ impl BackupLocation {
             stores: Stores { reader: store.clone(), writer: store, encoded: None, directory: None, retries: None },
             url: "memory".into(),
             on_wait: None,
+            key: None,
         }
     }
 
@@ -119,6 +155,9 @@ impl BackupLocation {
 
     /// Returns the summary of a backup.
     pub(crate) async fn head(&self, id: &str) -> Result<BackupSummary, Error> {
+        if self.key.is_some() {
+            return BackupSummary::read(id, &self.manifest_text(id).await?);
+        }
         let path = manifest(id);
         match self.retried(|| self.stores.reader.get_range(&path, 0..HEAD_BYTES_MAX)).await {
             Ok(begin) => BackupSummary::read(id, &begin),
@@ -137,17 +176,17 @@ impl BackupLocation {
     /// # Errors
     /// `Missing`, `Damaged`, or `Refused` if a newer version created it.
     pub(crate) async fn manifest(&self, id: &str) -> Result<(BackupSummary, Manifest), Error> {
+        Manifest::read(id, &self.manifest_text(id).await?)
+    }
+
+    async fn manifest_text(&self, id: &str) -> Result<Bytes, Error> {
         let text = self.get(&manifest(id)).await?;
-        let none = || {
-            let message = format!("{} has no backup {id:?}: see `weft backup list`", self.url);
-            Error::Missing(message)
-        };
-        Manifest::read(id, &text.ok_or_else(none)?)
+        text.ok_or_else(|| Error::Missing(format!("{} has no backup {id:?}: see `weft backup list`", self.url)))
     }
 
     /// Completes a backup by writing its manifest.
     pub(crate) async fn finish(&self, id: &str, text: Vec<u8>) -> Result<(), Error> {
-        self.put(&manifest(id), text.into()).await
+        self.put_data(&manifest(id), text.into()).await
     }
 
     /// Returns the objects in a topic's directory, by partition. Ignores all other files.
@@ -156,11 +195,20 @@ impl BackupLocation {
         for (path, bytes) in self.list(topic).await? {
             let Some((directory, name)) = path.split_once('/') else { continue };
             let partition = directory.parse::<u32>().ok().filter(|partition| partition.to_string() == directory);
-            if let (Some(partition), Some(object)) = (partition, Object::parse(name, bytes)) {
+            if let (Some(partition), Some(object)) = (partition, self.parse_object(name, bytes)) {
                 held.entry(partition).or_default().push(object);
             }
         }
         Ok(held)
+    }
+
+    /// Returns the object in a file, unless the file's name is not an object's, or its size does not match.
+    fn parse_object(&self, name: &str, file_bytes: u64) -> Option<Object> {
+        let object = Object::parse(name)?;
+        let overhead = file_bytes.checked_sub(object.bytes)?;
+        // The header of an encrypted file varies in size.
+        let is_whole = if self.key.is_some() { overhead >= OVERHEAD_BYTES_MIN } else { overhead == 0 };
+        is_whole.then_some(object)
     }
 
     /// Lists the files in a directory, and in its subdirectories for partitions.
@@ -197,7 +245,7 @@ impl BackupLocation {
                 if let [topic, partition, name] = path.split('/').collect::<Vec<_>>()[..]
                     && is_topic(topic)
                     && partition.parse::<u32>().is_ok()
-                    && Object::parse(name, bytes).is_some()
+                    && self.parse_object(name, bytes).is_some()
                 {
                     objects.push((format!("{top}/{path}"), bytes));
                 }
@@ -223,8 +271,18 @@ impl BackupLocation {
         }
     }
 
-    /// Returns an object's content, or `None` if it does not exist.
+    /// Returns the content of an object or a manifest, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// `Damaged` if it cannot be decrypted.
     pub(crate) async fn get(&self, path: &Path) -> Result<Option<Bytes>, Error> {
+        let Some(stored) = self.get_stored(path).await? else { return Ok(None) };
+        let Some(key) = self.key.clone() else { return Ok(Some(stored)) };
+        let plain = run_hashing(stored.len(), move || key.decrypt(&stored)).await;
+        plain.map(Some).map_err(|error| Error::Damaged(format!("{path} cannot be decrypted: {error}")))
+    }
+
+    async fn get_stored(&self, path: &Path) -> Result<Option<Bytes>, Error> {
         let mut content = self.retried(|| get(&*self.stores.reader, path)).await;
         if let (Ok(None), Some(encoded)) = (&content, &self.stores.encoded) {
             content = self.retried(|| get(&**encoded, path)).await;
@@ -232,7 +290,15 @@ impl BackupLocation {
         content.map_err(|error| self.failed(&format!("read {path}"), &error))
     }
 
-    /// Writes an object atomically. On a disk, it is synced.
+    /// Writes an object or a manifest, encrypted if there is a key.
+    pub(crate) async fn put_data(&self, path: &Path, mut bytes: Bytes) -> Result<(), Error> {
+        if let Some(key) = self.key.clone() {
+            bytes = run_hashing(bytes.len(), move || key.encrypt(&bytes)).await;
+        }
+        self.put(path, bytes).await
+    }
+
+    /// Writes a file atomically. On a disk, it is synced.
     pub(crate) async fn put(&self, path: &Path, bytes: Bytes) -> Result<(), Error> {
         match self.put_unless_full(path, bytes).await? {
             PutOutcome::Stored => Ok(()),

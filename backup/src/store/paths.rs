@@ -13,6 +13,9 @@ pub(crate) const DIRECTORIES: [&str; 4] = [BACKUPS, "events", "delayed", LOCKS];
 /// The directory of the lock files.
 pub(crate) const LOCKS: &str = "locks";
 
+/// An empty encrypted file, which marks an encrypted location and tests a key.
+pub(crate) const KEY_CHECK: &str = "backups/key-check.age";
+
 /// The extension of a manifest.
 pub(crate) const MANIFEST: &str = ".json";
 

@@ -1,12 +1,13 @@
 //! `weft backup`: runs `weft-backup` and prints its results.
 
 use std::num::NonZeroUsize;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 use weft_backup::{
-    BackupLocation, BackupOptions, BackupReport, BackupSummary, CorruptObject, PausedWork, Progress, PruneOptions,
-    PruneReport, RestoreOptions, RestoreReport, VerifyReport, WaitNotice,
+    BackupKey, BackupLocation, BackupOptions, BackupReport, BackupSummary, CorruptObject, PausedWork, Progress,
+    PruneOptions, PruneReport, RestoreOptions, RestoreReport, VerifyReport, WaitNotice,
 };
 use weft_cli_base::args::Backup as Command;
 use weft_cli_base::failure::Failure;
@@ -22,33 +23,37 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             eprintln!("weft: {notice}");
         }
     });
-    let open = |url: &str, make| BackupLocation::open(url, make).map(|location| location.with_notices(on_wait.clone()));
 
     match command {
-        Command::Create { to, topics, no_credentials } => {
+        Command::Create { to, key, topics, no_credentials } => {
             let options = BackupOptions { topics, no_credentials };
             let client = target.connect().await?;
-            let location = open(&to, true)?;
+            let location = open(&to, true, key.key_file, &on_wait).await?;
             let work =
                 async |on_progress| weft_backup::create(&client, &location, &options, on_progress, on_wait).await;
             created(&with_progress(output, work).await?, output)
         }
-        Command::Prune { from, keep_last, keep_within, dry_run } => {
+        Command::Prune { from, key, keep_last, keep_within, dry_run } => {
             let options = PruneOptions {
                 keep_last: keep_last.unwrap_or(NonZeroUsize::MIN),
                 keep_within: keep_within.unwrap_or_default(),
                 dry_run,
             };
-            pruned(&weft_backup::prune(&open(&from, false)?, &options).await?, dry_run, output)
+            let location = open(&from, false, key.key_file, &on_wait).await?;
+            pruned(&weft_backup::prune(&location, &options).await?, dry_run, output)
         }
-        Command::List { from } => list(&weft_backup::list(&open(&from, false)?).await?, output),
-        Command::Verify { from, backup } => {
-            let location = open(&from, false)?;
+        Command::List { from, key } => {
+            let location = open(&from, false, key.key_file, &on_wait).await?;
+            list(&weft_backup::list(&location).await?, output)
+        }
+        Command::Verify { from, key, backup } => {
+            let location = open(&from, false, key.key_file, &on_wait).await?;
             let work = async |on_progress| weft_backup::verify(&location, backup.as_deref(), on_progress).await;
             verified(&with_progress(output, work).await?, output)
         }
         Command::Restore {
             from,
+            key,
             backup,
             until,
             purpose,
@@ -86,7 +91,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 options.paused = purpose.starts_paused()?;
             }
 
-            let location = open(&from, false)?;
+            let location = open(&from, false, key.key_file, &on_wait).await?;
             let client = target.connect().await?;
             let work = async |on_progress| weft_backup::restore(&client, &location, &options, on_progress).await;
             let mut report = with_progress(output, work).await?;
@@ -98,6 +103,19 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             Ok(())
         }
     }
+}
+
+async fn open(
+    url: &str,
+    make: bool,
+    key_file: Option<PathBuf>,
+    on_wait: &WaitNotice,
+) -> Result<BackupLocation, Failure> {
+    let key = match key_file {
+        Some(file) => Some(BackupKey::parse(&weft_cli_base::input::read_text(&file)?)?),
+        None => None,
+    };
+    Ok(BackupLocation::open(url, make)?.with_notices(on_wait.clone()).with_key(key).await?)
 }
 
 /// Runs `work` with a progress bar.

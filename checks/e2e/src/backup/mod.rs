@@ -3,6 +3,7 @@
 
 mod access;
 mod dataset;
+mod encrypted;
 pub(crate) mod minio;
 pub(crate) mod mirror;
 pub(crate) mod round_trip;
@@ -84,7 +85,8 @@ async fn back_up_and_restore(args: &Args, report: &mut Report) -> Result<()> {
             weft(&["backup", "verify", "--from", location])?;
         }
         restore(cluster, location, &store.endpoint, &was, report).await?;
-        restore_queue(cluster).await
+        restore_queue(cluster).await?;
+        encrypted::check(cluster).await
     };
     harness::run_on(
         Cluster::start_with(3, &[("WEFT_SHARDS__RETENTION_INTERVAL", "100ms")]).await?,

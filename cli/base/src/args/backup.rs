@@ -1,6 +1,7 @@
 //! `weft backup`.
 
 use std::num::NonZeroUsize;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -13,6 +14,14 @@ const LOCATIONS: &str = "A backup location is a directory or s3://BUCKET/PREFIX.
  variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Set \
  AWS_EC2_METADATA_DISABLED=false to get credentials from the instance metadata service. AWS_TIMEOUT (such as 90s) limits each request, and \
  HTTPS_PROXY, HTTP_PROXY and NO_PROXY select a proxy.";
+
+/// The key of an encrypted backup location.
+#[derive(Debug, Args)]
+pub struct BackupKeyArgs {
+    /// File from `age-keygen` with the key that encrypts the location. Default: no encryption.
+    #[arg(long, value_name = "FILE", env = "WEFT_BACKUP_KEY_FILE", hide_env_values = true)]
+    pub key_file: Option<PathBuf>,
+}
 
 /// Whether a restored or promoted cluster replaces the original.
 #[derive(Debug, Args)]
@@ -62,6 +71,8 @@ Examples:
         /// Backup location. A directory is created if it does not exist.
         #[arg(long, value_name = "LOCATION")]
         to: String,
+        #[command(flatten)]
+        key: BackupKeyArgs,
         /// Back up only this topic, without roles, grants and services. Repeatable. Default: the whole cluster.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
@@ -82,6 +93,8 @@ Examples:
         /// Backup location.
         #[arg(long, value_name = "LOCATION")]
         from: String,
+        #[command(flatten)]
+        key: BackupKeyArgs,
         /// Keep this many of the newest backups of each cluster and selection of topics. Default with --keep-within: 1.
         #[arg(long, value_name = "COUNT", required_unless_present = "keep_within")]
         keep_last: Option<NonZeroUsize>,
@@ -98,6 +111,8 @@ Examples:
         /// Backup location.
         #[arg(long, value_name = "LOCATION")]
         from: String,
+        #[command(flatten)]
+        key: BackupKeyArgs,
     },
     /// Check backups for corrupt or missing files.
     ///
@@ -107,6 +122,8 @@ Examples:
         /// Backup location.
         #[arg(long, value_name = "LOCATION")]
         from: String,
+        #[command(flatten)]
+        key: BackupKeyArgs,
         /// Verify only the backup with this ID. Default: all backups.
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
@@ -126,6 +143,8 @@ Examples:
         /// Backup location.
         #[arg(long, value_name = "LOCATION")]
         from: String,
+        #[command(flatten)]
+        key: BackupKeyArgs,
         /// ID of the backup to restore. Default: the newest, or with --until the newest before that time.
         #[arg(long, value_name = "ID")]
         backup: Option<String>,

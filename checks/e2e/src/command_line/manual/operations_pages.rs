@@ -97,6 +97,7 @@ pub(super) const PAGES: &[Page] = &[
             ("into a new cluster", "needs a second cluster; covered by `e2e backup`"),
             ("AWS_", S3),
             ("s3://", S3),
+            ("backup.key", "needs `age-keygen`; `e2e backup` restores an encrypted backup"),
             ("--context", "needs two clusters; the simulator's scenarios restore to a time"),
         ],
         ..PLAIN
