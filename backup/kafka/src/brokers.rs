@@ -51,8 +51,18 @@ impl BrokerPool {
     async fn take(&self, address: &str) -> Result<BrokerConnection, SourceError> {
         match self.take_idle(address) {
             Some(connection) => Ok(connection),
-            None => Box::pin(BrokerConnection::open(&self.access, address)).await,
+            None => Box::pin(self.open(address)).await,
         }
+    }
+
+    async fn open(&self, address: &str) -> Result<BrokerConnection, SourceError> {
+        let mut connection = BrokerConnection::open(&self.access, address).await?;
+        if let Some(login) = &self.access.login
+            && let Some(lifetime) = login.authenticate(&mut connection).await?
+        {
+            connection.limit_reuse(lifetime);
+        }
+        Ok(connection)
     }
 
     fn take_idle(&self, address: &str) -> Option<BrokerConnection> {

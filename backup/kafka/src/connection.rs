@@ -1,4 +1,4 @@
-//! One authenticated connection to a broker, with one request in flight.
+//! One connection to a broker, with one request in flight.
 
 use std::fmt::Display;
 use std::io;
@@ -15,7 +15,7 @@ use weft_kafka_wire::{ApiKey, Request, decode_response, encode_request};
 use weft_sdk::{Connector, Io, Tls};
 
 use crate::error::{SourceError, check};
-use crate::sasl::SaslLogin;
+use crate::login::SaslLogin;
 
 const CLIENT_ID: &str = "weft-mirror";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,36 +45,36 @@ pub(crate) struct BrokerConnection {
     io: Box<dyn Io>,
     versions: Vec<ApiVersion>,
     correlation_id: i32,
-    reusable_until: Instant,
+    opened: Instant,
+    reusable_for: Duration,
 }
 
 impl BrokerConnection {
     pub(crate) async fn open(access: &KafkaAccess, address: &str) -> Result<BrokerConnection, SourceError> {
-        let started = Instant::now();
+        let opened = Instant::now();
         let io = within(CONNECT_TIMEOUT, dial(access, address)).await.map_err(|error| failed(address, error))?;
         let mut connection = BrokerConnection {
             address: address.to_owned(),
             io,
             versions: Vec::new(),
             correlation_id: 0,
-            reusable_until: started + REUSE_MAX,
+            opened,
+            reusable_for: REUSE_MAX,
         };
 
         let supported = connection.call_as(0, &ApiVersionsRequest::default()).await?;
         check(supported.error_code, "its API versions")?;
         connection.versions = supported.api_keys;
-
-        // A new connection replaces re-authentication (KIP-368).
-        if let Some(login) = &access.login
-            && let Some(lifetime) = login.authenticate(&mut connection).await?
-        {
-            connection.reusable_until = started + REUSE_MAX.min(lifetime / 2);
-        }
         Ok(connection)
     }
 
+    /// Ends the reuse well before the SASL session expires. A new connection replaces re-authentication (KIP-368).
+    pub(crate) fn limit_reuse(&mut self, session_lifetime: Duration) {
+        self.reusable_for = REUSE_MAX.min(session_lifetime / 2);
+    }
+
     pub(crate) fn is_reusable(&self) -> bool {
-        Instant::now() < self.reusable_until
+        self.opened.elapsed() < self.reusable_for
     }
 
     /// Returns the highest of `usable` that the broker supports.

@@ -5,7 +5,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `connection`, `sasl`, `brokers` | Authenticated connections, and their pool |
+//! | `login`, `connection`, `sasl`, `brokers` | Authenticated connections, and their pool |
 //! | `topics`, `offsets`, `groups` | Queries for the cluster's state |
 //! | `snapshot` | Decides which group offsets are safe to copy, and whether the cluster is idle |
 //! | `records`, `partition`, `fetch` | Copy records |
@@ -17,6 +17,7 @@ mod connection;
 mod error;
 mod fetch;
 mod groups;
+mod login;
 mod offsets;
 mod partition;
 mod records;
@@ -27,6 +28,6 @@ mod source;
 mod topics;
 
 pub use connection::KafkaAccess;
-pub use sasl::{SaslLogin, SaslMechanism};
+pub use login::{SaslLogin, SaslMechanism};
 pub use source::KafkaSource;
 pub use topics::TopicSelection;

@@ -13,25 +13,10 @@ use weft_kafka_wire::messages::sasl_handshake::SaslHandshakeRequest;
 
 use crate::connection::BrokerConnection;
 use crate::error::SourceError;
+use crate::login::{SaslLogin, SaslMechanism};
 
 /// Fewer iterations would help an impostor to guess the password, and more would stall the mirror.
 const ITERATIONS: RangeInclusive<u32> = 4_096..=1_000_000;
-
-/// A SASL mechanism with a password.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SaslMechanism {
-    Plain,
-    ScramSha256,
-    ScramSha512,
-}
-
-/// A user's credentials. As in Kafka, the password is not normalized.
-#[derive(Clone)]
-pub struct SaslLogin {
-    pub mechanism: SaslMechanism,
-    pub user: String,
-    pub password: String,
-}
 
 impl SaslLogin {
     /// Logs in, and returns the session's lifetime if it is limited.

@@ -9,6 +9,7 @@ mod illegal;
 pub(crate) mod kafka_groups;
 pub(crate) mod pause;
 pub(crate) mod plan;
+mod planner;
 pub(crate) mod positions;
 mod retention;
 mod revocations;
@@ -32,7 +33,8 @@ use crate::format::manifest::Partition;
 use crate::ids::unix_ms;
 use crate::store::location::BackupLocation;
 use pause::PausedWork;
-use plan::{Method, RestorePlan, TopicRestore};
+use plan::{Method, TopicRestore};
+use planner::RestorePlan;
 
 /// Maximum number of topics that are restored concurrently. An empty partition is one small change, and the others wait for a permit.
 const CONCURRENT_TOPICS_MAX: usize = CONCURRENT_CHANGES_MAX;
@@ -127,7 +129,7 @@ pub async fn restore(
     };
     // A group that exists already would deliver the events as they arrive.
     pause::in_cluster(client, &plan.paused).await?;
-    restored.warnings.extend(topics::create(client, &plan).await?);
+    restored.warnings.extend(topics::create(client, &plan.targets).await?);
 
     let permits = Arc::new(Semaphore::new(CONCURRENT_PARTITIONS_MAX));
     let copies = plan.targets.iter().map(|target| {

@@ -4,7 +4,7 @@ use prost::Message;
 use weft_proto::v1::{RestoreHistoriesRequest, RestoreTopicRequest, RestoredTopic};
 use weft_sdk::{Client, ErrorCode};
 
-use super::plan::{Method, RestorePlan, TopicRestore};
+use super::plan::{Method, TopicRestore};
 use super::retry_unknown_outcome;
 use crate::api;
 use crate::concurrent::try_all;
@@ -20,8 +20,8 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const PARTITION_BYTES: usize = 64;
 
 /// Creates the missing topics, in an order that lets as many as possible keep their IDs. Returns warnings.
-pub(super) async fn create(client: &Client, plan: &RestorePlan) -> Result<Vec<String>, Error> {
-    let mut targets: Vec<&TopicRestore> = plan.targets.iter().filter(|target| target.method == Method::Exact).collect();
+pub(super) async fn create(client: &Client, targets: &[TopicRestore]) -> Result<Vec<String>, Error> {
+    let mut targets: Vec<&TopicRestore> = targets.iter().filter(|target| target.method == Method::Exact).collect();
     if targets.is_empty() {
         return Ok(Vec::new());
     }

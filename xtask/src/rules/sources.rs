@@ -25,7 +25,7 @@ pub(super) fn check(violations: &mut Vec<String>) -> Result<usize> {
     }
     for source in &sources {
         routing_names_no_protocol(source, violations);
-        mesh_imports_run_one_way(source, violations);
+        imports_run_one_way(source, violations);
         fixtures_stay_in_tests(source, violations);
         unsafe_stays_in_its_file(source, violations);
         file_has_summary(source, violations);
@@ -76,15 +76,32 @@ pub(super) fn routing_names_no_protocol(source: &Source, violations: &mut Vec<St
     }
 }
 
-/// Each directory of the mesh imports only from those before it.
-pub(super) fn mesh_imports_run_one_way(source: &Source, violations: &mut Vec<String>) {
-    const LAYERS: [&str; 8] = ["call", "stats", "pool", "checks", "balance", "forward", "proxy", "protocols"];
-    let Some(own) = LAYERS.iter().position(|layer| source.path.starts_with(&format!("node/mesh/src/{layer}/"))) else {
-        return;
-    };
-    for (index, line) in source.lines.iter().enumerate() {
-        if LAYERS[own + 1..].iter().any(|layer| line.contains(&format!("crate::{layer}::"))) {
-            violations.push(source.violation(index, "mesh code imports from a higher layer"));
+/// Directories whose modules import only from those before them, with the paths by which the modules name each other.
+const LAYERS: [(&str, &[&str], &str); 3] = [
+    ("node/mesh/src/", &["crate::"], "call stats pool checks balance forward proxy protocols"),
+    ("backup/src/", &["crate::"], "format store source backups restore mirror"),
+    (
+        "backup/src/restore/",
+        &["crate::restore::", "super::"],
+        "chunks illegal plan events positions services definitions until default_backup selection exact pause retention \
+         revocations schedules kafka_groups topics planner",
+    ),
+];
+
+pub(super) fn imports_run_one_way(source: &Source, violations: &mut Vec<String>) {
+    for (directory, prefixes, layers) in LAYERS {
+        let Some(own) = source.path.strip_prefix(directory).and_then(|path| words(path).next()) else { continue };
+        let higher: Vec<&str> = layers.split(' ').skip_while(|layer| *layer != own).skip(1).collect();
+        for (index, line) in source.lines.iter().enumerate() {
+            let mut paths = prefixes.iter().flat_map(|prefix| line.split(prefix).skip(1));
+            // A list in braces can name several modules.
+            let names_higher = |path: &str| {
+                let count = if path.starts_with('{') { usize::MAX } else { 1 };
+                words(path).take(count).any(|word| higher.contains(&word))
+            };
+            if paths.any(names_higher) {
+                violations.push(source.violation(index, "the module imports from a higher layer"));
+            }
         }
     }
 }

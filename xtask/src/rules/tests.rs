@@ -15,9 +15,12 @@ fn found(rule: impl FnOnce(&mut Vec<String>)) -> Vec<String> {
 fn reports_forbidden_names_in_sources() {
     type Rule = fn(&Source, &mut Vec<String>);
     // (rule, file, text, whether it is a violation)
-    let cases: [(Rule, &str, &str, bool); 17] = [
-        (sources::mesh_imports_run_one_way, "node/mesh/src/call/x.rs", "use crate::proxy::retry;", true),
-        (sources::mesh_imports_run_one_way, "node/mesh/src/proxy/x.rs", "use crate::call::body;", false),
+    let cases: [(Rule, &str, &str, bool); 20] = [
+        (sources::imports_run_one_way, "node/mesh/src/call/x.rs", "use crate::proxy::retry;", true),
+        (sources::imports_run_one_way, "node/mesh/src/proxy/x.rs", "use crate::call::body;", false),
+        (sources::imports_run_one_way, "backup/src/store/x.rs", "use crate::restore::plan;", true),
+        (sources::imports_run_one_way, "backup/src/restore/plan.rs", "use super::{RestoreOptions, exact};", true),
+        (sources::imports_run_one_way, "backup/src/restore/exact.rs", "use super::plan::topics;", false),
         (sources::routing_names_no_protocol, "node/mesh/src/x.rs", "use http::HeaderMap;", true),
         (sources::routing_names_no_protocol, "node/mesh/src/x.rs", "    let code = h2::Reason::CANCEL;", true),
         (sources::routing_names_no_protocol, "node/mesh/src/x.rs", "use weft_net::http2::hops;", true),
