@@ -30,11 +30,8 @@ use crate::store::paths;
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTINGS_PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether a topic's events are from an earlier attempt that kept their offsets.
-///
-/// # Errors
-/// `Refused` if they are, but other clients have published since.
-pub(super) async fn can_resume(target: &TopicRestore, described: &TopicDescription) -> Result<bool, Error> {
+/// Checks that a topic's events are from an earlier attempt, and that no other client has published since.
+pub(super) async fn check_resumable(target: &TopicRestore, described: &TopicDescription) -> Result<(), Error> {
     for (held, saved) in described.partitions.iter().zip(&target.source.partitions) {
         if held.end_offset() == 0 {
             continue;
@@ -43,7 +40,7 @@ pub(super) async fn can_resume(target: &TopicRestore, described: &TopicDescripti
         let progress = match target.client.backups().restore_partition(&target.name, held.partition, query).await {
             // Permission is denied for the audit topic.
             Err(error) if matches!(error.code(), ErrorCode::FailedPrecondition | ErrorCode::PermissionDenied) => {
-                return Ok(false);
+                return Err(target.foreign_events(held.partition));
             }
             progress => progress?,
         };
@@ -55,7 +52,7 @@ pub(super) async fn can_resume(target: &TopicRestore, described: &TopicDescripti
             return Err(target.foreign_events(held.partition));
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Restores the events that a topic does not have yet. Each partition with events holds one of `permits` meanwhile.

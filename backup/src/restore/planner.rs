@@ -21,9 +21,6 @@ use crate::source::reader::describe_fully;
 use crate::store::location::BackupLocation;
 use crate::store::paths;
 
-/// The warning for a topic that is restored by republishing.
-const NOT_KEPT: &str = "was restored without its original log times, and without the gaps in its offsets";
-
 /// The topics and metadata to restore.
 pub(super) struct RestorePlan {
     pub(super) backup: String,
@@ -89,16 +86,10 @@ impl RestorePlan {
         });
         let existing = try_all(checks).await?;
         let mut new = BTreeMap::<String, usize>::new();
-        for (target, existing) in targets.iter_mut().zip(existing) {
-            target.exists = existing.is_some();
-            match existing {
-                Some(method) => target.method = method,
-                None => *new.entry(target.client.namespace().to_owned()).or_default() += 1,
-            }
-            if target.method != method {
-                let name = target.full_name();
-                warnings
-                    .push(format!("topic {name} {NOT_KEPT}, because an earlier attempt began to restore it that way"));
+        for (target, exists) in targets.iter_mut().zip(existing) {
+            target.exists = exists;
+            if !exists {
+                *new.entry(target.client.namespace().to_owned()).or_default() += 1;
             }
         }
         within_quotas(client, quotas.unwrap_or_default(), &new).await?;
@@ -129,7 +120,11 @@ fn choose_method(options: &RestoreOptions, is_admin: bool, warnings: &mut Vec<St
         return Method::Republish;
     }
     if !is_admin {
-        warnings.push(format!("each topic {NOT_KEPT}: keeping them requires the admin role"));
+        warnings.push(
+            "each topic was restored without its original log times, and without the gaps in its offsets: keeping them \
+             requires the admin role"
+                .to_owned(),
+        );
         return Method::Republish;
     }
     Method::Exact
@@ -163,21 +158,21 @@ async fn topic_names(client: &Client) -> Result<BTreeSet<String>, Error> {
     Ok(topics.iter().map(|topic| format!("{}/{}", topic.namespace, topic.name)).collect())
 }
 
-/// Checks that a topic can be restored. If it exists already, returns the method with which to continue.
+/// Checks that a topic can be restored. Returns whether it exists already.
 async fn check_target(
     target: &TopicRestore,
     location: &BackupLocation,
     identity: &str,
     append: bool,
     may_exist: bool,
-) -> Result<Option<Method>, Error> {
+) -> Result<bool, Error> {
     check_objects_exist(target, location).await?;
     if !may_exist {
-        return Ok(None);
+        return Ok(false);
     }
     match describe_fully(&target.client, &target.name).await {
-        Ok(described) => check_existing_topic(target, &described, identity, append).await.map(Some),
-        Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => Ok(None),
+        Ok(described) => check_existing_topic(target, &described, identity, append).await.map(|()| true),
+        Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => Ok(false),
         Err(error) => Err(error),
     }
 }
@@ -204,13 +199,13 @@ async fn check_objects_exist(target: &TopicRestore, location: &BackupLocation) -
     Err(Error::Damaged(message))
 }
 
-/// Checks that an existing topic can take the events, and returns the method that continues an earlier attempt.
+/// Checks that an existing topic can take the events: it is empty, or has only those of an earlier attempt.
 async fn check_existing_topic(
     target: &TopicRestore,
     described: &TopicDescription,
     identity: &str,
     append: bool,
-) -> Result<Method, Error> {
+) -> Result<(), Error> {
     let name = target.full_name();
     let partitions = target.source.partitions.len();
     if described.partitions.len() != partitions {
@@ -240,12 +235,11 @@ async fn check_existing_topic(
         return Err(Error::Refused(message));
     }
     if append || described.partitions.iter().all(|partition| partition.end_offset == Some(0)) {
-        return Ok(target.method);
+        return Ok(());
     }
-    if target.method == Method::Exact && exact::can_resume(target, described).await? {
-        return Ok(Method::Exact);
+    if target.method == Method::Exact {
+        return exact::check_resumable(target, described).await;
     }
     let producer = events::producer(target, identity).await?;
-    events::stored(target, described, producer.id(), append).await?;
-    Ok(Method::Republish)
+    events::stored(target, described, producer.id(), append).await.map(drop)
 }
