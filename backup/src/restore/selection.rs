@@ -58,10 +58,13 @@ impl Selection {
             topics.retain(|_, topic| !topic.holds_credentials());
             topics.values_mut().try_for_each(Topic::redact_webhooks)?;
         }
+        let cluster = cluster.filter(|_| options.topics.is_empty() && !options.append && !options.is_copy());
         if let Some(later) = later {
             warnings.extend(later.add_events(location, topics.values_mut()).await?);
+            if let Some(cluster) = &cluster {
+                warnings.extend(later.cluster_warning(cluster)?);
+            }
         }
-        let cluster = cluster.filter(|_| options.topics.is_empty() && !options.append && !options.is_copy());
         Ok(Selection { head, topics, cluster })
     }
 }

@@ -21,6 +21,33 @@ use crate::store::paths;
 /// The due time and the number of delayed events, by the hash of their record.
 type DueEvents = BTreeMap<String, BTreeSet<(i64, u64)>>;
 
+/// Counts the differences between the restored delayed events and those of the later backup.
+#[derive(Debug, Default)]
+pub(super) struct OmittedChanges {
+    /// The events whose time is after the requested one.
+    pub(super) too_new: usize,
+    /// The restored events that the later backup has neither as waiting nor as delivered.
+    pub(super) cancelled: usize,
+}
+
+impl OmittedChanges {
+    /// Returns sentences without their subject, which is the topic.
+    pub(super) fn warnings(&self, backup: &str) -> Vec<String> {
+        let OmittedChanges { too_new, cancelled } = *self;
+        let mut warnings = Vec::new();
+        if too_new > 0 {
+            warnings
+                .push(format!("lacks the delayed events of backup {backup} whose time is after --until ({too_new})"));
+        }
+        if cancelled > 0 {
+            warnings.push(format!(
+                "has delayed events that were cancelled or deleted before backup {backup} ({cancelled})"
+            ));
+        }
+        warnings
+    }
+}
+
 impl SavedPartition<'_> {
     /// Records which of a partition's delayed events are delivered in the objects `added`, from offset `from` on.
     pub(super) async fn mark_delivered(
@@ -47,13 +74,13 @@ impl SavedPartition<'_> {
     }
 
     /// Adds the delayed events of `later` whose time is at most `until_ms`, including those that it has as delivered after that time.
-    /// Returns how many others it has. A backup does not record when a delayed event was accepted.
+    /// A backup does not record when a delayed event was accepted.
     pub(super) async fn add_delayed(
         self,
         partition: &mut Partition,
         later: &Partition,
         until_ms: i64,
-    ) -> Result<u64, Error> {
+    ) -> Result<OmittedChanges, Error> {
         let mut known = self.due_events(partition, i64::MAX).await?;
         let restored_end = partition.restored_end();
         let delayed_directory = paths::delayed(self.directory);
@@ -61,7 +88,7 @@ impl SavedPartition<'_> {
         let delivered = delivered.map(|object| (self.directory, object, restored_end));
         let waiting = later.delayed.iter().map(|object| (delayed_directory.as_str(), object, 0));
 
-        let mut omitted = 0;
+        let mut too_new = 0;
         for (directory, object, from) in delivered.chain(waiting) {
             let mut numbers = BTreeSet::new();
             let mut batches = read_object(self.location, directory, self.index, object).await?;
@@ -75,7 +102,7 @@ impl SavedPartition<'_> {
                     if event.time_ms <= until_ms {
                         numbers.insert(batch.header().base_offset + u64::from(index));
                     } else {
-                        omitted += 1;
+                        too_new += 1;
                     }
                 }
             }
@@ -84,7 +111,7 @@ impl SavedPartition<'_> {
                 partition.later_delayed.push(SelectedEvents { directory, object: object.clone(), numbers });
             }
         }
-        Ok(omitted)
+        Ok(OmittedChanges { too_new, cancelled: known.values().map(BTreeSet::len).sum() })
     }
 
     async fn due_events(self, partition: &Partition, until_ms: i64) -> Result<DueEvents, Error> {

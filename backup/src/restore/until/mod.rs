@@ -3,6 +3,7 @@
 //! The earlier backup is restored whole, and supplies all definitions and positions. A later one may already reflect the mistake
 //! that is to be undone.
 
+mod changes;
 pub(super) mod delayed;
 mod partition;
 
@@ -16,10 +17,11 @@ use weft_proto::v1;
 use super::definitions::message;
 use crate::concurrent::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
-use crate::format::manifest::{BackupSummary, Partition, Topic};
+use crate::format::manifest::{BackupSummary, Cluster, Partition, Topic};
 use crate::format::message::write;
 use crate::store::location::{BackupLocation, list_backups};
 use crate::store::paths;
+use delayed::OmittedChanges;
 use partition::SavedPartition;
 
 /// Returns the backups that reflect nothing after `until_ms`.
@@ -62,6 +64,7 @@ struct LaterBackup {
     is_after: bool,
     /// By ID, which a cluster never reuses.
     topics: BTreeMap<u32, Topic>,
+    cluster: Option<Cluster>,
 }
 
 impl LaterBackups {
@@ -97,6 +100,7 @@ impl LaterBackups {
                 id: head.id,
                 is_after,
                 topics: saved,
+                cluster: manifest.cluster,
             });
             if is_after && has_all {
                 break;
@@ -149,11 +153,17 @@ impl LaterBackups {
         Ok(warnings)
     }
 
-    /// Describes the definitions that the last backup of a topic has in addition. Backups do not record when those were created.
     fn later_definitions(&self, topic: &Topic) -> Option<String> {
         let (backup, later) = self.backups.iter().rev().find_map(|it| Some((&it.id, it.topics.get(&topic.id)?)))?;
-        let added = Vec::from_iter(definitions(later).difference(&definitions(topic)).cloned());
-        (!added.is_empty()).then(|| format!("lacks these definitions of backup {backup}: {}", added.join(", ")))
+        changes::of_topic(topic, later).map(|changes| format!("lacks the changes of backup {backup}: {changes}"))
+    }
+
+    /// Returns a warning about the changes to the metadata that belongs to no topic.
+    pub(super) fn cluster_warning(&self, earlier: &Cluster) -> Result<Option<String>, Error> {
+        let last = self.backups.iter().rev().find_map(|it| Some((&it.id, it.cluster.as_ref()?)));
+        let Some((backup, later)) = last else { return Ok(None) };
+        let changes = changes::of_cluster(earlier, later)?;
+        Ok(changes.map(|changes| format!("the cluster lacks the changes of backup {backup}: {changes}")))
     }
 
     /// Adds the later events to a topic. If it may lack some, returns the reasons.
@@ -177,16 +187,14 @@ impl LaterBackups {
             }
             let omitted = self.append(location, &directory, topic, later, backup.is_after).await?;
             if backup.is_after {
-                let delayed =
-                    format!("lacks the delayed events of backup {} whose time is after --until ({omitted})", backup.id);
-                return Ok(shortfall.into_iter().chain((omitted > 0).then_some(delayed)).collect());
+                return Ok(shortfall.into_iter().chain(omitted.warnings(&backup.id)).collect());
             }
             source = &backup.id;
         }
         Ok(vec![format!("has no events after backup {source}, because the later backups do not have the topic")])
     }
 
-    /// Only the last backup supplies delayed events. Returns the number of those that are too new.
+    /// Only the last backup supplies delayed events.
     async fn append(
         &self,
         location: &BackupLocation,
@@ -194,7 +202,7 @@ impl LaterBackups {
         topic: &mut Topic,
         later: &Topic,
         is_last: bool,
-    ) -> Result<u64, Error> {
+    ) -> Result<OmittedChanges, Error> {
         let partitions_before = topic.partitions.len();
         topic.partitions.resize(later.partitions.len().max(partitions_before), Partition::default());
         let mut appends = Vec::new();
@@ -202,10 +210,14 @@ impl LaterBackups {
             let saved = SavedPartition { location, directory, index };
             appends.push(async move {
                 saved.append(partition, later, self.until_ms).await?;
-                if is_last { saved.add_delayed(partition, later, self.until_ms).await } else { Ok(0) }
+                if is_last {
+                    saved.add_delayed(partition, later, self.until_ms).await
+                } else {
+                    Ok(OmittedChanges::default())
+                }
             });
         }
-        let omitted: Vec<u64> =
+        let omitted: Vec<OmittedChanges> =
             futures::stream::iter(appends).buffer_unordered(CONCURRENT_PARTITIONS_MAX).try_collect().await?;
 
         let mut settings: v1::Topic = message(&topic.settings)?;
@@ -226,23 +238,11 @@ impl LaterBackups {
         for (name, ticks) in &mut topic.ticks {
             ticks.count = ticks.count.max(later.ticks.get(name).map_or(0, |later| later.count));
         }
-        Ok(omitted.iter().sum())
+        Ok(OmittedChanges {
+            too_new: omitted.iter().map(|it| it.too_new).sum(),
+            cancelled: omitted.iter().map(|it| it.cancelled).sum(),
+        })
     }
-}
-
-/// Names a topic's groups, handlers, schedules and schema versions.
-fn definitions(topic: &Topic) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for group in &topic.groups {
-        let name = &group.settings["name"];
-        names.insert(format!("group {name}"));
-        if group.handler.is_some() {
-            names.insert(format!("the handler of group {name}"));
-        }
-    }
-    names.extend(topic.schedules.iter().map(|schedule| format!("schedule {}", schedule["name"])));
-    names.extend(topic.schemas.iter().map(|schema| format!("schema version {}", schema["version"])));
-    names
 }
 
 fn ends(topic: &Topic) -> impl Iterator<Item = u64> {

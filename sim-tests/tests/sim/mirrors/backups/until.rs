@@ -68,14 +68,16 @@ fn restores_the_events_up_to_the_time_and_the_definitions_before_it() {
             publish_many(source, topic, "bad").await?;
         }
         let later = back_up(&source.client, &location).await?.head.id;
-        for options in [until(before_all), RestoreOptions { backup: Some(later), ..until(time) }] {
+        for options in [until(before_all), RestoreOptions { backup: Some(later.clone()), ..until(time) }] {
             restore(&target.client, &location, &options).await.expect_err("the backup is after the time");
         }
         assert_eq!(target.client.topics().list().await?, []);
 
         let report = restore(&target.client, &location, &until(time)).await?;
         assert_eq!((&report.backup, report.topics), (&earlier, 4));
-        assert_eq!([report.warnings, report.refused].concat(), [""; 0]);
+        let changes = r#"changed settings, deleted group "billing""#;
+        let warning = format!("topic default/orders lacks the changes of backup {later}: {changes}");
+        assert_eq!([report.warnings, report.refused].concat(), [warning]);
         let repeated = restore(&target.client, &location, &until(time)).await?;
         assert_eq!((repeated.events, repeated.before), (report.events, report.events));
         restore(&target.client, &location, &until(time - 20)).await.expect_err("it is another restore");
