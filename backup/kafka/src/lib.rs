@@ -28,6 +28,6 @@ mod source;
 mod topics;
 
 pub use connection::KafkaAccess;
-pub use login::{SaslLogin, SaslMechanism};
+pub use login::{PasswordLogin, SaslLogin, SaslMechanism};
 pub use source::KafkaSource;
 pub use topics::TopicSelection;

@@ -1,7 +1,8 @@
-//! The client's side of SASL PLAIN (RFC 4616) and SCRAM (RFC 5802).
+//! The client's side of SASL PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
 
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine;
@@ -13,7 +14,7 @@ use weft_kafka_wire::messages::sasl_handshake::SaslHandshakeRequest;
 
 use crate::connection::BrokerConnection;
 use crate::error::SourceError;
-use crate::login::{SaslLogin, SaslMechanism};
+use crate::login::{PasswordLogin, SaslLogin, SaslMechanism};
 
 /// Fewer iterations would help an impostor to guess the password, and more would stall the mirror.
 const ITERATIONS: RangeInclusive<u32> = 4_096..=1_000_000;
@@ -24,21 +25,64 @@ impl SaslLogin {
         &self,
         connection: &mut BrokerConnection,
     ) -> Result<Option<Duration>, SourceError> {
+        let last = match self {
+            SaslLogin::Password(login) => login.exchange(connection).await?,
+            SaslLogin::TokenFile(file) => send_token(connection, file).await?,
+        };
+        Ok(u64::try_from(last.session_lifetime_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis))
+    }
+}
+
+async fn choose_mechanism(connection: &mut BrokerConnection, name: &str) -> Result<(), SourceError> {
+    let offer = connection.call(1..=1, &SaslHandshakeRequest { mechanism: name.to_owned() }).await?;
+    if offer.error_code.is_error() {
+        let offered = offer.mechanisms;
+        return Err(SourceError::Blocked(format!(
+            "cannot log in to Kafka: the port offers the mechanisms {offered:?}, not {name}"
+        )));
+    }
+    Ok(())
+}
+
+async fn send_token(connection: &mut BrokerConnection, file: &Path) -> Result<SaslAuthenticateResponse, SourceError> {
+    let failed = |cause: &str| {
+        SourceError::Blocked(format!("cannot log in to Kafka with the token in {}: {cause}", file.display()))
+    };
+    let text = tokio::fs::read_to_string(file).await.map_err(|error| failed(&error.to_string()))?;
+    let message = bearer_message(&text).ok_or_else(|| failed("the file must have only an access token"))?;
+
+    choose_mechanism(connection, "OAUTHBEARER").await?;
+    let response = connection.call(0..=2, &SaslAuthenticateRequest { auth_bytes: message.into() }).await?;
+    if response.error_code.is_error() {
+        return Err(failed(response.error_message.as_deref().unwrap_or(response.error_code.name())));
+    }
+    // A broker rejects a token with a challenge that has the reason, and without an error code.
+    if !response.auth_bytes.is_empty() {
+        let reason = String::from_utf8_lossy(&response.auth_bytes);
+        return Err(failed(&format!("the broker returned {}; renew the token", reason.replace(char::is_control, " "))));
+    }
+    Ok(response)
+}
+
+/// Returns `None` unless the text is one token, in the syntax of RFC 6750.
+fn bearer_message(text: &str) -> Option<String> {
+    let token = text.trim();
+    let is_token = !token.is_empty() && token.chars().all(|it| it.is_ascii_alphanumeric() || "-._~+/=".contains(it));
+    is_token.then(|| format!("n,,\x01auth=Bearer {token}\x01\x01"))
+}
+
+impl PasswordLogin {
+    async fn exchange(&self, connection: &mut BrokerConnection) -> Result<SaslAuthenticateResponse, SourceError> {
         let name = match self.mechanism {
             SaslMechanism::Plain => "PLAIN",
             SaslMechanism::ScramSha256 => "SCRAM-SHA-256",
             SaslMechanism::ScramSha512 => "SCRAM-SHA-512",
         };
-        let offer = connection.call(1..=1, &SaslHandshakeRequest { mechanism: name.to_owned() }).await?;
-        if offer.error_code.is_error() {
-            return Err(self.failed(&format!("the port offers the mechanisms {:?}, not {name}", offer.mechanisms)));
+        choose_mechanism(connection, name).await?;
+        match self.mechanism {
+            SaslMechanism::Plain => self.send(connection, format!("\0{}\0{}", self.user, self.password)).await,
+            _ => self.scram(connection).await,
         }
-
-        let last = match self.mechanism {
-            SaslMechanism::Plain => self.send(connection, format!("\0{}\0{}", self.user, self.password)).await?,
-            _ => self.scram(connection).await?,
-        };
-        Ok(u64::try_from(last.session_lifetime_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis))
     }
 
     async fn scram(&self, connection: &mut BrokerConnection) -> Result<SaslAuthenticateResponse, SourceError> {
@@ -117,8 +161,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn sends_only_a_single_token() {
+        assert_eq!(bearer_message("e30.e30.c2ln\n").as_deref(), Some("n,,\x01auth=Bearer e30.e30.c2ln\x01\x01"));
+        for text in ["\n", "one\ntwo", "one\x01key=value", r#"{"access_token":"e30"}"#] {
+            assert_eq!(bearer_message(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
     fn rejects_unsafe_and_malformed_challenges() {
-        let login = SaslLogin { mechanism: SaslMechanism::ScramSha256, user: "a=b,c".into(), password: "p".into() };
+        let login = PasswordLogin { mechanism: SaslMechanism::ScramSha256, user: "a=b,c".into(), password: "p".into() };
         assert_eq!(login.first_message("ours"), "n=a=3Db=2Cc,r=ours");
 
         let valid = "r=ours+theirs,s=c2FsdA==,i=4096";

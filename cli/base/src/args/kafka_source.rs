@@ -7,8 +7,8 @@ use clap::{Args, ValueEnum};
 #[derive(Debug, Args)]
 pub struct KafkaSourceArgs {
     /// Copy from Apache Kafka instead of Weft, through these comma-separated bootstrap brokers (host:port).
-    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = parse_broker, requires = "topics")]
-    #[arg(conflicts_with_all = ["from", "from_context", "from_token_file"])]
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = parse_broker)]
+    #[arg(conflicts_with_all = ["from", "from_context"])]
     pub from_kafka: Vec<String>,
     /// Kafka topic to copy. Here and in --exclude-topic, * matches any text. Repeatable.
     #[arg(long = "topic", value_name = "TOPIC", requires = "from_kafka", conflicts_with_all = ["from", "from_context"])]
@@ -19,8 +19,8 @@ pub struct KafkaSourceArgs {
     /// Connect to Kafka with TLS. Trusts the system's CAs, unless --from-tls-ca is set.
     #[arg(long, requires = "from_kafka", conflicts_with_all = ["from", "from_context"])]
     pub from_tls: bool,
-    /// Log in to Kafka with this SASL mechanism.
-    #[arg(long, value_name = "MECHANISM", ignore_case = true, requires = "from_user")]
+    /// Log in to Kafka with this SASL mechanism. oauthbearer reads an access token from --from-token-file for each connection.
+    #[arg(long, value_name = "MECHANISM", ignore_case = true)]
     #[arg(conflicts_with_all = ["from", "from_context"])]
     pub from_sasl: Option<KafkaSasl>,
     /// User name for SASL at the Kafka source.
@@ -38,6 +38,7 @@ pub enum KafkaSasl {
     ScramSha256,
     #[value(name = "scram-sha-512")]
     ScramSha512,
+    Oauthbearer,
 }
 
 fn parse_broker(text: &str) -> Result<String, &'static str> {

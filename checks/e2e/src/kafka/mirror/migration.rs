@@ -31,6 +31,7 @@ pub(in crate::kafka) async fn check(weft: &Endpoint<'_>, server: &str, fault: Op
     }
     let mirror = anonymous.with(&["--topic", "*", "--exclude-topic", EXCLUDED]);
     broker.check_rejections(&mirror).await?;
+    broker.check_oauth(&mirror).await?;
     let process = mirror.with(&broker.login("plain")).run()?;
     mirror.await_copies(&process, &TOPICS).await.context("the first copy")?;
     ensure!(weft.write("orders", &[Record::new("", "")]).await.is_err(), "the standby accepts records");

@@ -3,13 +3,15 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use weft_e2e::cluster::weft;
 use weft_e2e::ports::adjacent_ports;
 
 use super::{BROKER_SETTINGS, KafkaMirror};
 use crate::kafka::apache::ApacheKafka;
 use crate::kafka::endpoint::Endpoint;
-use crate::kafka::jobs::{JobRunner, eventually};
+use crate::kafka::jobs::{Job, JobRunner, eventually};
 
 const USER: &str = "mirror";
 const PASSWORD: &str = "correct horse";
@@ -45,7 +47,8 @@ impl SecureBroker {
              ssl.truststore.location={ca}
              connections.max.reauth.ms=20000
              listener.name.secure.ssl.client.auth=required
-             listener.name.secure.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512
+             listener.name.secure.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER
+             listener.name.secure.oauthbearer.sasl.jaas.config={modules}.oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub=\"broker\";
              listener.name.secure.plain.sasl.jaas.config={modules}.plain.PlainLoginModule required user_{USER}=\"{PASSWORD}\";
              listener.name.secure.scram-sha-256.sasl.jaas.config={modules}.scram.ScramLoginModule required;
              listener.name.secure.scram-sha-512.sasl.jaas.config={modules}.scram.ScramLoginModule required;"
@@ -81,6 +84,21 @@ impl SecureBroker {
         ]
     }
 
+    /// A mirror reports an expired token, and logs in once its file is renewed. The broker accepts unsigned JWTs.
+    pub(super) async fn check_oauth(&self, mirror: &KafkaMirror<'_>) -> Result<()> {
+        let write_token = |expires_s: u64| {
+            let claims = format!(r#"{{"sub":"{USER}","iat":1,"exp":{expires_s}}}"#);
+            let [header, claims] = [r#"{"alg":"none"}"#, &claims].map(|part| URL_SAFE_NO_PAD.encode(part));
+            mirror.weft.jobs.write_file("mirror.token", &format!("{header}.{claims}.\n"))
+        };
+        let file = write_token(2)?;
+        let login = ["--from-tls-ca", &self.ca, "--from-sasl", "oauthbearer", "--from-token-file", &file];
+        let process = mirror.with(&login).with(&["--topic", "misspelt"]).run()?;
+        await_log(&process, "invalid_token").await?;
+        write_token(4_000_000_000)?;
+        await_log(&process, "no Kafka topic matches").await
+    }
+
     /// Each mistake in the flags gets its own message.
     pub(super) async fn check_rejections(&self, mirror: &KafkaMirror<'_>) -> Result<()> {
         let login = self.login("scram-sha-256");
@@ -93,13 +111,16 @@ impl SecureBroker {
             (mirror.with(&login[..7]).with(&[&wrong_password]), "cannot log in"),
             (mirror.with(&login).with(&["--topic", "misspelt"]), "no Kafka topic matches"),
         ] {
-            let process = mistaken.run()?;
-            eventually(async || {
-                ensure!(process.log().contains(expected), "the mirror did not report {expected:?}: {}", process.log());
-                Ok(())
-            })
-            .await?;
+            await_log(&mistaken.run()?, expected).await?;
         }
         Ok(())
     }
+}
+
+async fn await_log(process: &Job, expected: &str) -> Result<()> {
+    eventually(async || {
+        ensure!(process.log().contains(expected), "the mirror did not report {expected:?}: {}", process.log());
+        Ok(())
+    })
+    .await
 }
