@@ -6,12 +6,13 @@
 //! | Module | Job |
 //! |---|---|
 //! | `login`, `connection`, `sasl`, `brokers` | Authenticated connections, and their pool |
-//! | `topics`, `offsets`, `groups` | Queries for the cluster's state |
+//! | `topics`, `offsets`, `groups`, `acls` | Queries for the cluster's state |
 //! | `snapshot` | Decides which group offsets are safe to copy, and whether the cluster is idle |
 //! | `records`, `partition`, `fetch` | Copy records |
 //! | `size_limit` | Raises size limits that would delete copied records |
 //! | `source` | The steps of a round and of a switch |
 
+mod acls;
 mod brokers;
 mod connection;
 mod error;
@@ -27,6 +28,7 @@ mod snapshot;
 mod source;
 mod topics;
 
+pub use acls::{KafkaAcl, read_acls};
 pub use connection::KafkaAccess;
 pub use login::{PasswordLogin, SaslLogin, SaslMechanism};
 pub use source::KafkaSource;

@@ -9,6 +9,7 @@ use weft_kafka_wire::messages::describe_configs::{DescribeConfigsRequest, Descri
 use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataResponse, MetadataResponsePartition};
 use weft_kafka_wire::{ErrorCode, Uuid};
 
+use crate::acls::KafkaAcl;
 use crate::brokers::{BrokerPool, broker_address};
 use crate::error::{SourceError, check};
 
@@ -27,6 +28,16 @@ impl TopicSelection {
     fn contains(&self, topic: &str) -> bool {
         let matches = |pattern: &String| glob::matches(pattern, topic);
         self.include.iter().any(matches) && !self.exclude.iter().any(matches)
+    }
+
+    /// Whether an ACL can apply to a selected topic. Exclusions are ignored for a prefix.
+    pub fn overlaps(&self, acl: &KafkaAcl) -> bool {
+        let Some(prefix) = acl.prefix() else { return acl.resource == "Topic" && self.contains(&acl.name) };
+        let overlaps = |pattern: &String| match pattern.split_once('*') {
+            Some((start, _)) => start.starts_with(prefix) || prefix.starts_with(start),
+            None => pattern.starts_with(prefix),
+        };
+        acl.resource == "Topic" && self.include.iter().any(overlaps)
     }
 }
 

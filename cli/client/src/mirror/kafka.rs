@@ -1,9 +1,13 @@
-//! Builds a mirror's Kafka source from the flags.
+//! Builds a mirror's Kafka source from the flags, and reads its ACLs.
+
+mod acls;
+mod roles;
 
 use std::path::Path;
 
 use weft_cli_base::args::{KafkaSasl, MirrorSourceArgs};
 use weft_cli_base::failure::Failure;
+use weft_cli_base::output::Output;
 use weft_kafka_mirror::{KafkaAccess, KafkaSource, PasswordLogin, SaslLogin, SaslMechanism, TopicSelection};
 use weft_sdk::Connector;
 
@@ -13,6 +17,12 @@ pub(super) fn source(args: MirrorSourceArgs, namespace: &str) -> Result<KafkaSou
     let access = access(&args)?;
     let selection = TopicSelection { include: args.kafka.topics, exclude: args.excluded_topics };
     Ok(KafkaSource::new(access, selection, namespace).allow_hidden_groups(args.kafka.allow_hidden_groups))
+}
+
+pub(super) async fn print_roles(args: MirrorSourceArgs, namespace: &str, output: &mut Output) -> Result<(), Failure> {
+    let acls = Box::pin(weft_kafka_mirror::read_acls(access(&args)?)).await?;
+    let selection = TopicSelection { include: args.kafka.topics, exclude: args.excluded_topics };
+    acls::write(&roles::translate(&acls, &selection), namespace, output)
 }
 
 fn access(args: &MirrorSourceArgs) -> Result<KafkaAccess, Failure> {
