@@ -83,6 +83,7 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ("TopicRecord", "created_ms", CREATION_TIME),
     ("TopicRecord", "offset_floor", "a restore begins a new history"),
     ("TopicRecord", "holds_files has_misplaced_keys", "follows from the restored events"),
+    ("TopicRecord", "is_restoring", "set only while a restore runs"),
     ("TopicRecord", "grown_ms", "matters only for minutes after partitions were added"),
     ("GroupRecord", "id original_id", INTERNAL_ID),
     ("TopicRecord", "has_key_lookups", "recorded again at the next lookup"),

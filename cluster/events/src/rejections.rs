@@ -69,6 +69,10 @@ pub fn check_writable(
         let is_final = mirror.phase() == MirrorPhase::Following && !is_from_shard();
         return Err(mirrored_topic(if is_final { ErrorCode::PermissionDenied } else { ErrorCode::NotReady }, topic));
     }
+    if topic.is_restoring {
+        let message = format!("topic {} is read-only until `weft backup restore` has finished", topic.name);
+        return Err(error(ErrorCode::NotReady, message));
+    }
     // Until the cluster is sealed, the shard decides, so that a resent batch gets its receipt.
     let rejected_from = if ack == Ack::Accepted { WriteMode::ReadOnly } else { WriteMode::Sealed };
     if view.registry.write_mode().mode >= rejected_from as i32 && !is_from_shard() {

@@ -1,7 +1,11 @@
 //! Creates the topics of a restore.
 
+use std::sync::Arc;
+
+use weft_cluster_base::Feature;
+use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{CreateTopic, MarkTopic, RestoredHistories};
+use weft_proto::internal::v1::{CreateTopic, MarkTopic, RestoredHistories, TopicRecord};
 use weft_proto::v1::{Error, Partitioner, RestoreTopicRequest, RestoreTopicsRequest, RestoredTopic};
 
 use super::State;
@@ -25,7 +29,7 @@ pub fn create_restored_topic(request: RestoreTopicRequest) -> CreateTopic {
 }
 
 impl State {
-    /// Creates all topics with their histories, or none.
+    /// Creates all topics with their histories, or none. They are read-only until they get their restored settings.
     pub(super) fn restore_topics(&mut self, command: &RestoreTopicsRequest) -> CommandResult {
         if command.topics.len() > TOPICS_PER_COMMAND_MAX {
             let count = command.topics.len();
@@ -46,6 +50,9 @@ impl State {
             create.set_partitioner(Partitioner::Unspecified);
         }
         let Outcome::Topic(created) = self.create_topic(&create)? else { unreachable!("it returns the topic") };
+        if self.supports(Feature::ReadOnlyRestores) {
+            self.topics.insert(TopicId(created.id), Arc::new(TopicRecord { is_restoring: true, ..created.clone() }));
+        }
         let histories = Some(RestoredHistories { earlier, ends });
         self.mark_topic(&MarkTopic { topic: created.id, restored: true, histories, ..MarkTopic::default() }).map(drop)
     }

@@ -226,6 +226,7 @@ pub(super) fn configured(topic: &TopicRecord, command: &ConfigureTopic) -> Topic
     let mut record = topic.clone();
     record.dedup_window_ms = command.dedup_window_ms.unwrap_or(topic.dedup_window_ms);
     record.retention = retention::changed(topic.retention, command.retention);
+    record.is_restoring &= !command.restored;
     record.has_key_lookups &= record.retention.is_some_and(|retention| retention.compacted());
 
     record.event_bytes_max = command.event_bytes_max.unwrap_or(topic.event_bytes_max);

@@ -1,5 +1,6 @@
 //! Backups and restores that involve two clusters.
 
+mod live_producers;
 mod rehearsals;
 mod until;
 
