@@ -115,7 +115,8 @@ async fn create_services(client: &Client, dice: &mut Dice, instance: &str) -> Re
     };
     let routes = ["http://shop.example/cart", "http://*/basket"];
     services.instance("greeter", instance).grpc_services(["weft.demo.v1.Greeter"]).register_once().await?;
-    services.instance("thrift:Cart", instance).thrift(wire_format).register_once().await?;
+    let cart = services.instance("thrift:Cart", instance).thrift(wire_format);
+    cart.metadata("thrift-connections", "pooled").register_once().await?;
     services.instance("http:shop", instance).grpc_services(routes).register_once().await?;
 
     let list = |dice: &mut Dice, entry: &str| dice.flip().then(|| vec![entry.to_owned()]);
