@@ -76,6 +76,15 @@ pub enum Mirror {
         #[arg(long)]
         force: bool,
     },
+    /// Print the ACLs of a Kafka source as roles for `weft apply`, and name those that roles cannot express.
+    ///
+    /// With --topic, prints only the roles of the users of those topics. Changes nothing.
+    #[command(after_help = "Examples:
+  weft mirror acls --from-kafka kafka:9092 --topic 'billing-*'")]
+    Acls {
+        #[command(flatten)]
+        source: MirrorSourceArgs,
+    },
     /// Delete a mirror from the standby. Promoted topics are kept.
     Delete {
         /// Name of the mirror.
