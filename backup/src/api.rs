@@ -123,17 +123,19 @@ pub(crate) async fn set_write_mode(
     mode: v1::WriteMode,
     switch: Option<&v1::SwitchId>,
 ) -> Result<(), Error> {
-    let request = v1::SetWriteModeRequest { mode: mode.into(), switch_id: switch.cloned(), redirect: None };
+    let request = v1::SetWriteModeRequest { mode: mode.into(), switch_id: switch.cloned(), ..Default::default() };
     send_write_mode(client, request).await
 }
 
 /// Makes a cluster that a switch has sealed send its clients to the standby.
 pub(crate) async fn set_redirect(client: &Client, switch: &v1::SwitchId, to: v1::ClusterRedirect) -> Result<(), Error> {
     let mode = v1::WriteMode::Sealed.into();
-    send_write_mode(client, v1::SetWriteModeRequest { mode, switch_id: Some(switch.clone()), redirect: Some(to) }).await
+    let request =
+        v1::SetWriteModeRequest { mode, switch_id: Some(switch.clone()), redirect: Some(to), ..Default::default() };
+    send_write_mode(client, request).await
 }
 
-async fn send_write_mode(client: &Client, request: v1::SetWriteModeRequest) -> Result<(), Error> {
+pub(crate) async fn send_write_mode(client: &Client, request: v1::SetWriteModeRequest) -> Result<(), Error> {
     client
         .backups()
         .call("set the write mode", request, |mut rpc, request| async move { rpc.set_write_mode(request).await })

@@ -8,6 +8,7 @@ use weft_proto::v1::{KafkaTransaction, KafkaTransactionState, SwitchId, WriteMod
 use weft_sdk::Client;
 
 use super::kafka_members;
+use super::lease::LeasedWriteMode;
 use super::running_calls::RunningCalls;
 use crate::api;
 use crate::callbacks::WaitNotice;
@@ -24,7 +25,7 @@ const COMMIT_WAIT_PERCENT: u32 = 55;
 /// consumers.
 ///
 /// # Errors
-/// A request fails, a call would lose its response, or a transaction its acknowledged records.
+/// A request fails, the switch has expired, a call would lose its response, or a transaction its acknowledged records.
 pub(super) async fn stop_writes(
     client: &Client,
     switch: &SwitchId,
@@ -33,29 +34,48 @@ pub(super) async fn stop_writes(
     on_notice: &WaitNotice,
 ) -> Result<(), Error> {
     // If an earlier attempt has sealed the cluster, nothing more can be acked.
-    if client.cluster().status().await?.write_mode() != WriteMode::Sealed {
+    if client.cluster().status().await?.write_mode() == WriteMode::Sealed {
+        api::set_write_mode(client, WriteMode::Sealed, Some(switch)).await?;
+    } else {
+        let mode = LeasedWriteMode::new(client, Some(switch));
         // Consumers may still publish, because their work can depend on it.
-        api::set_write_mode(client, WriteMode::Draining, Some(switch)).await?;
-        let acked = wait_until(drain, async || are_deliveries_acked(client).await);
-        let decided = wait_until(drain, async || Ok(undecided(client).await?.is_empty()));
-        let (is_acked, _, ended) = futures::join!(acked, decided, calls.wait(drain));
-        ended?;
-        check_all_decided(client, drain).await?;
-        if !is_acked {
-            on_notice(&format!("some deliveries were not acked within {drain:?}; the standby will repeat them"));
+        mode.begin(WriteMode::Draining).await?;
+        tokio::select! {
+            biased;
+            drained = wait_for_clients(client, &mode, drain, calls, on_notice) => drained?,
+            expired = mode.keep() => return Err(expired),
         }
-        api::set_write_mode(client, WriteMode::ReadOnly, Some(switch)).await?;
-        let limit = drain / 100 * COMMIT_WAIT_PERCENT;
-        if !wait_until(limit, async || has_kafka_committed(client).await).await {
-            on_notice(&format!(
-                "some Kafka clients were not done within {limit:.1?}; they will continue from their last commits"
-            ));
-        }
+        mode.raise(WriteMode::Sealed).await?;
     }
-    api::set_write_mode(client, WriteMode::Sealed, Some(switch)).await?;
     // A cut fails until all shards have adopted the mode.
     sleep(POLL_PAUSE).await;
     check_all_decided(client, drain).await
+}
+
+async fn wait_for_clients(
+    client: &Client,
+    mode: &LeasedWriteMode<'_>,
+    drain: Duration,
+    calls: &mut RunningCalls,
+    on_notice: &WaitNotice,
+) -> Result<(), Error> {
+    let acked = wait_until(drain, async || are_deliveries_acked(client).await);
+    let decided = wait_until(drain, async || Ok(undecided(client).await?.is_empty()));
+    let (is_acked, _, ended) = futures::join!(acked, decided, calls.wait(drain));
+    ended?;
+    check_all_decided(client, drain).await?;
+    if !is_acked {
+        on_notice(&format!("some deliveries were not acked within {drain:?}; the standby will repeat them"));
+    }
+
+    mode.raise(WriteMode::ReadOnly).await?;
+    let limit = drain / 100 * COMMIT_WAIT_PERCENT;
+    if !wait_until(limit, async || has_kafka_committed(client).await).await {
+        on_notice(&format!(
+            "some Kafka clients were not done within {limit:.1?}; they will continue from their last commits"
+        ));
+    }
+    Ok(())
 }
 
 async fn undecided(client: &Client) -> Result<Vec<KafkaTransaction>, Error> {

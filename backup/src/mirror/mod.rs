@@ -16,6 +16,7 @@ mod drain;
 mod fence;
 mod group_ids;
 mod kafka_members;
+mod lease;
 mod partition_copy;
 mod pending_cut;
 mod process;

@@ -117,14 +117,19 @@ pub async fn cancel(target: &Client, source: &mut impl MirrorSource, options: &M
 async fn cancel_as(mirror: &MirrorHandle, source: &mut impl MirrorSource) -> Result<(), Error> {
     // The standby decides between the cancellation and the promotion, so that at most one cluster is writable.
     let status = mirror.change(Change::CancelSwitch(true)).await?.mirror.unwrap_or_default();
+    check_source(&status, source).await?;
+    source.resume_writes(Some(&mirror.switch_id(status.epoch).await?)).await
+}
+
+async fn check_source(mirror: &MirrorStatus, source: &mut impl MirrorSource) -> Result<(), Error> {
     let identity = source.identity().await?;
-    if identity != status.source {
-        return Err(Error::Refused(format!(
+    if identity != mirror.source {
+        return Err(Error::Stopped(format!(
             "mirror {} follows {}, not {identity}; check --from",
-            mirror.name, status.source
+            mirror.name, mirror.source
         )));
     }
-    source.resume_writes(Some(&mirror.switch_id(status.epoch).await?)).await
+    Ok(())
 }
 
 fn is_promoted(status: &MirrorStatus) -> bool {
@@ -175,7 +180,7 @@ impl<'a> MirrorProcess<'a> {
         Ok(())
     }
 
-    /// Before a new session, waits for the end of another process's switch.
+    /// Before a new session, waits for the end of another process's switch, and cancels one that has lost its process.
     async fn wait_for_turn(&mut self, source: &mut impl MirrorSource) -> Result<Turn, Error> {
         if self.reports.is_none() {
             reverse_if_due(&self.mirror, source, self.options, self.is_switch).await?;
@@ -186,6 +191,9 @@ impl<'a> MirrorProcess<'a> {
                 Some(status) if is_promoted(&status) => {
                     (self.options.on_notice)(&format!("mirror {name} has been promoted"));
                     return Ok(Turn::Promoted);
+                }
+                Some(status) if status.phase() == MirrorPhase::Switching && !status.running => {
+                    self.cancel_abandoned_switch(&status, source).await?;
                 }
                 Some(status) if status.phase() == MirrorPhase::Switching => {
                     self.set_problem("waiting for a switch to end".into());
@@ -201,6 +209,27 @@ impl<'a> MirrorProcess<'a> {
             }
         }
         Ok(Turn::Ours)
+    }
+
+    /// Retries until the source accepts writes, or another switch or a promotion has decided otherwise.
+    async fn cancel_abandoned_switch(
+        &self,
+        status: &MirrorStatus,
+        source: &mut impl MirrorSource,
+    ) -> Result<(), Error> {
+        check_source(status, source).await?;
+        let switch = MirrorHandle { holder: status.holder, ..self.mirror.clone() };
+        while let Err(error) = cancel_as(&switch, source).await {
+            if matches!(
+                error.code(),
+                Some(ErrorCode::ProducerFenced | ErrorCode::FailedPrecondition | ErrorCode::NotFound)
+            ) {
+                return Ok(());
+            }
+            self.pause_after(error).await?;
+        }
+        (self.options.on_notice)("cancelled a switch whose process no longer reports; the source accepts writes");
+        Ok(())
     }
 
     async fn copy_all_or_cancel(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {

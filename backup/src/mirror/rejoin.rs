@@ -12,6 +12,7 @@ use weft_sdk::{Client, ErrorCode};
 
 use super::drain::POLL_PAUSE;
 use super::kafka_members::{self, Assignment};
+use super::lease::LeasedWriteMode;
 use super::switch_checks::topic_names;
 use super::{MirrorHandle, MirrorOptions};
 use crate::api;
@@ -32,10 +33,10 @@ pub(super) async fn awaited(source: &Client, standby: &Client) -> Result<BTreeSe
     Ok(awaited)
 }
 
-/// Rejects publishes with an error that clients retry.
+/// Rejects publishes with an error that clients retry. The hold expires unless [`wait`] renews it.
 pub(super) async fn hold_writes(standby: &Client) -> Result<(), Error> {
     // A reversed standby still has its redirect, and so would reject the ID of a switch.
-    api::set_write_mode(standby, WriteMode::ReadOnly, None).await?;
+    LeasedWriteMode::new(standby, None).begin(WriteMode::ReadOnly).await?;
     sleep(POLL_PAUSE).await;
     Ok(())
 }
@@ -65,7 +66,13 @@ pub(super) async fn wait(standby: &Client, awaited: &mut BTreeSet<Assignment>, o
         }
         sleep(POSITION_PAUSE).await;
     };
-    options.stop.run_until_cancelled(timeout(REJOIN_TIMEOUT, moved)).await;
+    let hold = LeasedWriteMode::new(standby, None);
+    tokio::select! {
+        biased;
+        _ = options.stop.run_until_cancelled(timeout(REJOIN_TIMEOUT, moved)) => {}
+        // Publishes have been accepted, so the remaining consumers get their warnings.
+        _ = hold.keep() => {}
+    }
 }
 
 /// Returns a warning for each group and topic of the assignments that have not moved.

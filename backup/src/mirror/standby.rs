@@ -37,6 +37,8 @@ pub struct SourceTopic {
     pub origin: Option<v1::TopicOrigin>,
     /// The lowest epoch of deliveries since it was last promoted, or 0.
     pub first_epoch: u32,
+    /// In a planned switch, the highest Raft term of its partitions. Otherwise 0.
+    pub term: u32,
 }
 
 /// A read-only topic in the standby.
@@ -239,7 +241,7 @@ impl Standby {
     }
 
     async fn put_topic(&self, source: &SourceTopic) -> Result<u32, Error> {
-        let SourceTopic { settings, identity, former_ids, histories, offset_floor, origin, first_epoch } =
+        let SourceTopic { settings, identity, former_ids, histories, offset_floor, origin, first_epoch, term } =
             source.clone();
         let topic = MirroredTopic {
             settings: Some(settings),
@@ -249,6 +251,7 @@ impl Standby {
             offset_floor,
             origin,
             first_epoch,
+            term,
         };
         match self.mirror.change(Change::PutTopic(topic)).await {
             Err(error) if error.code() == Some(ErrorCode::Overloaded) => Err(Error::Stopped(error.to_string())),

@@ -215,6 +215,7 @@ impl WeftSource {
         if self.excluded.contains(&topic.full_name()) {
             return Ok(None);
         }
+        let term = snapshot.partitions.iter().map(|partition| partition.epoch).max().unwrap_or(0);
         let source = SourceTopic {
             settings: message(&topic.settings)?,
             identity: topic.id.into(),
@@ -222,6 +223,7 @@ impl WeftSource {
             histories: topic.histories.iter().map(message).collect::<Result<_, _>>()?,
             offset_floor: snapshot.offset_floor,
             first_epoch: snapshot.first_epoch,
+            term: if self.is_stopped { u32::try_from(term).unwrap_or(u32::MAX) } else { 0 },
             origin: snapshot.origin.or(Some(TopicOrigin { cluster_id: self.cluster_id, topic: topic.id })),
         };
         match standby.topic(&source).await {

@@ -89,13 +89,17 @@ impl AdminApi {
         let traffic = TrafficAdmin::new(store.clone(), planes.calls.grpc.stats().clone());
         let cluster = ClusterAdmin::new(store.clone(), Arc::new(peers.replicas.clone()), topics.clone());
         export_status(context, cluster.clone());
+        let backups = BackupAdmin::new(store.clone(), forward.clone(), host.clone());
+        if config.node.role != Role::Edge {
+            tasks.spawn("write mode lease", backups.clone().expire_write_modes(Caller::node(name)));
+        }
         AdminApi {
             access,
             audit,
             access_admin,
             admin_token_registered,
             kafka_groups: KafkaGroupAdmin::new(store.clone(), forward.clone()),
-            backups: BackupAdmin::new(store.clone(), forward.clone(), host.clone()),
+            backups,
             schemas: SchemaAdmin::new(store.clone(), host.clone()),
             schedules,
             handlers: HandlerAdmin::new(store.clone(), handlers.clone(), host.clone()),

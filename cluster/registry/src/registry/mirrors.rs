@@ -31,7 +31,7 @@ const NAME_BYTES_MAX: usize = 64;
 /// The limit of a source's identity, and of a reported problem.
 const TEXT_BYTES_MAX: usize = 1_024;
 
-/// The least distance between the first epochs of two promotions. It covers the source's terms if the clock has barely advanced.
+/// The least distance between a promotion's first epoch and the source's last known one. It covers the source's later elections.
 const EPOCHS_SKIPPED: u32 = 1_000;
 
 impl State {
@@ -210,6 +210,10 @@ impl State {
         if self.supports(Feature::Redirects) {
             topic.first_epoch = topic.first_epoch.max(source.first_epoch);
         }
+        if source.term > 0 {
+            let last_epoch = first_epoch(source.offset_floor).max(source.first_epoch).saturating_add(source.term);
+            topic.first_epoch = topic.first_epoch.max(last_epoch);
+        }
         topic.retention = weft_cluster_base::retention::changed(None, settings.retention);
         topic.event_bytes_peak = topic.event_bytes_peak.max(settings.event_bytes_peak);
         topic
@@ -316,6 +320,7 @@ impl State {
 /// Returns the feature that a change needs.
 pub(super) fn feature_of(request: &ChangeMirrorRequest) -> Feature {
     match &request.change {
+        Some(Change::PutTopic(topic)) if topic.term > 0 => Feature::ExpiringSwitches,
         Some(Change::Report(report)) if report.round.is_some() => Feature::PartialCuts,
         Some(Change::Promote(kind)) if *kind == MirrorPromotion::PartialCut as i32 => Feature::PartialCuts,
         Some(Change::RenameTopic(_) | Change::RecordGap(_) | Change::PromoteWithFence(_) | Change::ConfirmFence(_)) => {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_proto::internal::v1::WriteModeRecord;
-use weft_proto::v1::{ClusterRedirect, Error, ErrorCode, SetWriteModeRequest, SwitchId, WriteMode};
+use weft_proto::v1::{ClusterRedirect, Error, ErrorCode, SetWriteModeRequest, SwitchId, WriteMode, WriteModeLease};
 
 use super::apply::{CommandResult, DONE, failed_precondition, invalid};
 use super::{State, names};
@@ -18,9 +19,14 @@ pub const REDIRECT_ADDRESSES_MAX: usize = 16;
 pub const REDIRECT_DELAY: Duration = Duration::from_secs(1);
 
 impl State {
-    /// Returns the cluster's write mode.
+    /// Returns the cluster's write mode, without its lease.
     pub fn write_mode(&self) -> WriteModeRecord {
-        self.write_mode
+        WriteModeRecord { lease_index: 0, ..self.write_mode }
+    }
+
+    /// Returns the index at which the write mode's lease was last renewed, if it has one.
+    pub fn write_mode_lease(&self) -> Option<u64> {
+        (self.write_mode.lease_index != 0).then_some(self.write_mode.lease_index)
     }
 
     /// Returns the cluster to which this one sends its clients.
@@ -42,9 +48,22 @@ impl State {
     }
 
     pub(super) fn set_write_mode(&mut self, request: &SetWriteModeRequest) -> CommandResult {
+        if request.expired_lease != 0 {
+            if self.write_mode.lease_index == request.expired_lease {
+                self.write_mode_owner = None;
+                self.change_write_mode(WriteMode::Unspecified);
+            }
+            return DONE;
+        }
         let mode = request.mode();
         if let Some(switch) = &request.switch_id {
             self.check_write_mode_owner(switch)?;
+        }
+        let is_restricted = self.write_mode.mode() != WriteMode::Unspecified;
+        if request.lease() == WriteModeLease::Renew && !(is_restricted && self.write_mode_owner == request.switch_id) {
+            return Err(failed_precondition(
+                "the switch has expired or was cancelled, and the cluster has accepted writes again; repeat the switch",
+            ));
         }
         if let Some(redirect) = &request.redirect {
             return self.set_redirect(redirect);
@@ -66,6 +85,10 @@ impl State {
         if mode > self.write_mode.mode() || mode == WriteMode::Unspecified {
             self.change_write_mode(mode);
         }
+        // The standby of a sealed cluster may have been promoted.
+        let can_expire = matches!(self.write_mode.mode(), WriteMode::Draining | WriteMode::ReadOnly);
+        let has_lease = can_expire && request.lease() != WriteModeLease::Unspecified;
+        self.write_mode.lease_index = if has_lease { self.applied_index() } else { 0 };
         DONE
     }
 
@@ -76,6 +99,7 @@ impl State {
             // Only a cluster at feature level 6 has an owner.
             holds_transactions: self.write_mode_owner.is_some(),
             reversed_index: self.write_mode.reversed_index,
+            lease_index: 0,
         };
     }
 
@@ -111,5 +135,18 @@ impl State {
         let is_planned = known.map_or(*is_planned, |known| known.is_planned);
         self.redirect = Some(ClusterRedirect { is_planned, ..redirect.clone() }.into());
         DONE
+    }
+}
+
+/// Returns the feature that a request needs.
+pub(super) fn feature_of(request: &SetWriteModeRequest) -> Feature {
+    if request.lease != 0 || request.expired_lease != 0 {
+        Feature::ExpiringSwitches
+    } else if request.redirect.is_some() {
+        Feature::Redirects
+    } else if request.switch_id.is_some() {
+        Feature::WriteModeOwner
+    } else {
+        Feature::Mirrors
     }
 }

@@ -1,7 +1,7 @@
 //! Planned switches, and their cancellation.
 
 use tokio::time::{sleep, timeout};
-use weft_backup::mirror;
+use weft_backup::mirror::{self, MirrorOptions};
 use weft_proto::v1::schedule::When;
 use weft_proto::v1::{CatchUp, Schedule, WriteMode};
 use weft_sdk::{Ack, Event, GroupSettings, StartAt};
@@ -130,6 +130,62 @@ fn clients_and_the_mirror_continue_after_a_cancelled_switch() {
         sites.caught_up().await;
         assert_eq!(standby.values("orders").await, ["slow", "waiting", "last"]);
         standby.publish("orders", "own").await.expect_err("it is still a standby");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_switch_that_stalls_before_the_seal_expires_and_cannot_promote() {
+    run(2161, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        source.client.topics().create("orders", 1).await?;
+        source.client.groups().create("orders", "billing", StartAt::Earliest, GroupSettings::default()).await?;
+        let mut consumer = source.client.subscriber("orders").group("billing").await?;
+        source.publish("orders", "slow").await?;
+        let slow = consumer.next().await?;
+
+        let options = MirrorOptions { drain: ms(20_000), ..options() };
+        let mut weft = sites.weft_source();
+        let mut switch = Box::pin(mirror::switch(&standby.client, &mut weft, &options));
+        let draining = async {
+            until_mode(&sites, WriteMode::Draining).await;
+            source.publish("orders", "next").await.expect("consumers can still publish");
+            assert!(timeout(ms(13_000), consumer.next()).await.is_err(), "a running switch does not expire");
+        };
+        tokio::select! {
+            biased;
+            () = draining => {}
+            outcome = &mut switch => panic!("the switch ended early: {outcome:?}"),
+        }
+
+        // The switch's process is suspended.
+        slow.handle.ack();
+        assert_eq!(timeout(ms(12_000), consumer.next()).await??.event.data, "next");
+        let error = switch.await.expect_err("it has expired").to_string();
+        assert!(error.contains("has expired") && error.contains("the source accepts writes"), "{error}");
+        source.publish("orders", "last").await?;
+        standby.publish("orders", "own").await.expect_err("it is still a standby");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_sealed_source_resumes_only_after_the_standby_has_cancelled_the_killed_switch() {
+    run(2162, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        source.client.topics().create("orders", 1).await?;
+        tokio::select! {
+            biased;
+            () = until_mode(&sites, WriteMode::Sealed) => {}
+            outcome = sites.switch() => panic!("the switch ended early: {outcome:?}"),
+        }
+        sleep(ms(31_000)).await;
+        assert_eq!(source.client.cluster().status().await?.write_mode(), WriteMode::Sealed);
+
+        let _process = sites.follow();
+        source.publish("orders", "first").await?;
+        sites.caught_up().await;
+        assert_eq!(standby.values("orders").await, ["first"]);
         Ok(())
     });
 }

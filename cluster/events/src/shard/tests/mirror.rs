@@ -144,7 +144,8 @@ fn a_reversal_keeps_events_and_drops_groups_and_sessions() {
     bench.apply(ShardEntry { put_partitions: vec![put_partition(2)], ..ShardEntry::default() });
     bench.put_group(1);
     bench.append(from(3, 1, 0, 2));
-    let write_mode = Some(WriteModeRecord { mode: 0, index: 7, holds_transactions: true, reversed_index: 7 });
+    let write_mode =
+        Some(WriteModeRecord { index: 7, holds_transactions: true, reversed_index: 7, ..Default::default() });
     let entry = ShardEntry { write_mode, unmirrored_topics: vec![2], ..ShardEntry::default() };
     bench.apply(entry.clone());
     weft_fuzz::golden(

@@ -100,7 +100,7 @@ fn commands_and_state_need_level_5_and_do_not_change() {
 
 fn set_mode(mode: v1::WriteMode, standby_cluster_id: u64, mirror: &str, epoch: u64) -> Command {
     let switch_id = Some(v1::SwitchId { standby_cluster_id, mirror: mirror.into(), epoch });
-    Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into(), switch_id, redirect: None })
+    Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into(), switch_id, ..Default::default() })
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn redirect(cluster_id: u64, address: &str, is_planned: bool) -> Command {
     let redirect =
         v1::ClusterRedirect { cluster_id, client_addresses: vec![address.into()], kafka_brokers, is_planned };
     let switch_id = Some(v1::SwitchId { standby_cluster_id: cluster_id, mirror: "dr".into(), epoch: 5 });
-    Command::SetWriteMode(v1::SetWriteModeRequest { mode: 0, switch_id, redirect: Some(redirect) })
+    Command::SetWriteMode(v1::SetWriteModeRequest { switch_id, redirect: Some(redirect), ..Default::default() })
 }
 
 #[test]
@@ -375,4 +375,69 @@ fn original_group_ids_need_level_6_and_do_not_change() {
     let mut encoded = level::command(put(vec![7, 8])).encode_length_delimited_to_vec();
     encoded.extend(RegistryState { groups, ..Default::default() }.encode_to_vec());
     weft_fuzz::golden("registry-group-ids", &encoded);
+}
+
+fn leased(mode: v1::WriteMode, lease: v1::WriteModeLease) -> Command {
+    let Command::SetWriteMode(request) = set_mode(mode, 1, "dr", 5) else { unreachable!() };
+    Command::SetWriteMode(v1::SetWriteModeRequest { lease: lease.into(), ..request })
+}
+
+fn expire(expired_lease: u64) -> Command {
+    Command::SetWriteMode(v1::SetWriteModeRequest { expired_lease, ..Default::default() })
+}
+
+#[test]
+fn a_switch_expires_until_it_has_sealed_its_source_and_cannot_continue_then() {
+    use v1::WriteMode::{Draining, ReadOnly, Sealed, Unspecified};
+    use v1::WriteModeLease::{Begin, Renew};
+    let mut log = Log::bootstrapped();
+    log.state.level = Feature::Redirects.level();
+    for command in [leased(Draining, Begin), expire(1)] {
+        log.refused_with(command, ErrorCode::FeatureLevel, "level 7");
+    }
+
+    log.state.level = Feature::ExpiringSwitches.level();
+    log.ok(leased(Draining, Begin));
+    let replaced = log.index;
+    log.ok(leased(ReadOnly, Renew));
+    let current = log.index;
+    log.ok(expire(replaced));
+    assert_eq!((log.state.write_mode().mode(), log.state.write_mode_lease()), (ReadOnly, Some(current)));
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+    let stored = RegistryState { write_mode: log.state.to_proto().write_mode, ..Default::default() };
+    let commands = [leased(ReadOnly, Renew), expire(current)].map(|it| level::command(it).encode_to_vec());
+    weft_fuzz::golden("registry-write-mode-lease", &[commands.concat(), stored.encode_to_vec()].concat());
+
+    log.ok(expire(current));
+    assert_eq!(log.state.write_mode().mode(), Unspecified);
+    for mode in [Draining, Sealed] {
+        log.refused_with(leased(mode, Renew), ErrorCode::FailedPrecondition, "has expired");
+    }
+
+    log.ok(leased(Draining, Begin));
+    let before_seal = log.index;
+    for command in [leased(Sealed, Renew), leased(Draining, Renew), expire(before_seal)] {
+        log.ok(command);
+        assert_eq!((log.state.write_mode().mode(), log.state.write_mode_lease()), (Sealed, None));
+    }
+}
+
+#[test]
+fn epochs_continue_above_the_term_of_a_planned_switch() {
+    let (first_epoch, term) = (2_000_000_000, 5_000);
+    let settings = v1::Topic { name: "orders".into(), partitions: 1, event_bytes_max: 1_000, ..Default::default() };
+    let topic = MirroredTopic { settings: Some(settings), first_epoch, term, ..Default::default() };
+    let put = change(1, Change::PutTopic(topic));
+    let mut log = Log::bootstrapped();
+    log.state.level = Feature::Redirects.level();
+    log.ok(attach(1, true));
+    log.ok(checkpoint(log.index, 5));
+    log.refused_with(put.clone(), ErrorCode::FeatureLevel, "level 7");
+    weft_fuzz::golden("registry-switch-term", &level::command(put.clone()).encode_to_vec());
+
+    log.state.level = Feature::ExpiringSwitches.level();
+    for command in [put.clone(), put, promote(1, MirrorPromotion::Planned)] {
+        log.ok(command);
+    }
+    assert_eq!(log.state.to_proto().topics[0].first_epoch, first_epoch + term + 1_000);
 }

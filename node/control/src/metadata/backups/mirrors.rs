@@ -1,7 +1,11 @@
 //! The admin API for mirrors. `backups.proto` describes the requests.
 
+use std::time::Duration;
+
 use prost::Message;
+use tokio::time::timeout;
 use weft_api::error;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{NodeId, TopicId};
 use weft_cluster_base::retention;
@@ -22,6 +26,8 @@ use super::{BackupAdmin, CHANGE_TIMEOUT, inspect};
 use crate::metadata::kafka_transactions::TransactionalId;
 
 const PRODUCERS_PER_PAGE: usize = 1_000;
+/// How long a write mode outlasts the last request of its switch. It covers an election.
+const WRITE_MODE_LEASE: Duration = Duration::from_secs(10);
 
 impl BackupAdmin {
     /// Changes or reads a mirror. Idempotent.
@@ -31,7 +37,7 @@ impl BackupAdmin {
     pub fn change_mirror<'a>(
         &'a self,
         caller: &'a Caller,
-        request: v1::ChangeMirrorRequest,
+        mut request: v1::ChangeMirrorRequest,
     ) -> BoxFuture<'a, Result<v1::ChangeMirrorResponse, v1::Error>> {
         Box::pin(async move {
             self.check_admin(caller)?;
@@ -42,6 +48,12 @@ impl BackupAdmin {
                     .map_err(|message| error(ErrorCode::InvalidArgument, message))?;
                 retention::check(&topic.retention.unwrap_or_default())
                     .map_err(|message| error(ErrorCode::InvalidArgument, message))?;
+            }
+
+            if !self.supports_expiring_switches()
+                && let Some(Change::PutTopic(topic)) = &mut request.change
+            {
+                topic.term = 0;
             }
 
             let name = request.name.clone();
@@ -161,12 +173,43 @@ impl BackupAdmin {
     pub fn set_write_mode<'a>(
         &'a self,
         caller: &'a Caller,
-        request: v1::SetWriteModeRequest,
+        mut request: v1::SetWriteModeRequest,
     ) -> BoxFuture<'a, Result<v1::SetWriteModeResponse, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
+            if !self.supports_expiring_switches() {
+                request.set_lease(v1::WriteModeLease::Unspecified);
+            }
             self.store.change(caller, Command::SetWriteMode(request)).await.map(|_| v1::SetWriteModeResponse {})
         })
+    }
+
+    /// Ends each write mode whose lease is not renewed, until the node stops. No clocks are compared.
+    pub fn expire_write_modes(self, node: Caller) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut views = self.store.views();
+            while views.wait_for(|view| view.registry.write_mode_lease().is_some()).await.is_ok() {
+                let Some(lease) = self.store.view().registry.write_mode_lease() else { continue };
+                let renewed = views.wait_for(|view| view.registry.write_mode_lease() != Some(lease));
+                if timeout(WRITE_MODE_LEASE, renewed).await.is_ok() {
+                    continue;
+                }
+
+                tracing::warn!("a switch no longer renews its write mode; allowing writes");
+                let request = v1::SetWriteModeRequest { expired_lease: lease, ..Default::default() };
+                if let Err(error) = self.store.change(&node, Command::SetWriteMode(request)).await {
+                    tracing::warn!(
+                        reason = error.message,
+                        "cannot end the write mode of an expired switch; will retry"
+                    );
+                }
+            }
+        })
+    }
+
+    /// Below that level, a switch works without the requests' newer fields.
+    fn supports_expiring_switches(&self) -> bool {
+        self.store.view().registry.supports(Feature::ExpiringSwitches)
     }
 }
 
