@@ -8,6 +8,7 @@
 
 mod checkpoint;
 mod checkpoint_log;
+mod comparison;
 mod copied_cut;
 mod definitions;
 mod deleted_topics;
@@ -45,7 +46,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_proto::v1::change_mirror_request::Change;
-use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, MirrorStatus, SwitchId};
+use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, MirrorSelection, MirrorStatus, SwitchId};
 use weft_sdk::Client;
 
 use crate::api;
@@ -53,9 +54,11 @@ use crate::callbacks::WaitNotice;
 use crate::error::Error;
 pub use crate::format::manifest::{KafkaOffset, KafkaOffsets};
 pub use checkpoint::Checkpoint;
+pub use comparison::ComparedCounts;
 pub use copied_cut::{CopiedCut, CopyBudget};
 pub use process::{cancel, run, switch};
 pub use promote::{PromoteOptions, PromoteReport, PromotedCounts, promote};
+pub use redirect::RedirectedClients;
 pub use standby::{SourceTopic, Standby, StandbyTopic};
 pub use weft_source::WeftSource;
 pub use writer::PartitionWriter;
@@ -108,6 +111,8 @@ pub type AccessCheck = Arc<dyn Fn() -> BoxFuture<'static, Result<(), Error>> + S
 pub struct MirrorOptions {
     /// The mirror's name in the standby.
     pub name: String,
+    /// The source's selection of topics, which the standby stores for [`stored_selection`].
+    pub selection: MirrorSelection,
     /// The minimum time between the starts of two rounds, and the least time that a round spends on backlogs.
     pub interval: Duration,
     /// How long a switch waits for consumers, for keyed and queued calls, and for open Kafka transactions.
@@ -126,6 +131,7 @@ impl Default for MirrorOptions {
     fn default() -> MirrorOptions {
         MirrorOptions {
             name: "default".into(),
+            selection: MirrorSelection::default(),
             interval: Duration::from_secs(2),
             drain: Duration::from_secs(10),
             allows_own_topics: false,
@@ -134,6 +140,14 @@ impl Default for MirrorOptions {
             stop: CancellationToken::new(),
         }
     }
+}
+
+/// Returns the selection with which a mirror last ran. It is empty if there is no such mirror.
+///
+/// # Errors
+/// The standby does not respond.
+pub async fn stored_selection(target: &Client, name: &str) -> Result<MirrorSelection, Error> {
+    Ok(MirrorHandle::new(target, name).status().await?.and_then(|status| status.selection).unwrap_or_default())
 }
 
 /// Deletes a mirror, and with `with_topics` the topics that are still read-only.

@@ -10,7 +10,7 @@ use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{AttachMirror, MirrorPhase, MirrorPromotion, MirrorReport, MirrorStatus, MirrorTopicState};
 use weft_sdk::{Client, ErrorCode, Retry};
 
-use super::redirect::redirect_clients;
+use super::redirect::{RedirectedClients, redirect_clients};
 use super::reversal::reverse_if_due;
 use super::round_result::{CompletedCut, RoundResult};
 use super::session::MirrorSession;
@@ -91,13 +91,19 @@ async fn hand_over(
     let mut report =
         Box::pin(promote::complete(mirror, MirrorPromotion::Planned, PromoteOptions::default(), holds_writes)).await?;
     match Box::pin(redirect_clients(mirror, source)).await {
-        Ok(is_redirected) => report.is_redirected = is_redirected,
+        Ok(redirected) => report.redirected = redirected,
         Err(error) => {
             warnings.push(format!("the source does not redirect its clients yet: {error}; repeat the switch"))
         }
     }
-    if report.is_redirected {
+    if report.redirected == RedirectedClients::All {
         rejoin::wait(&mirror.client, &mut awaited, options).await;
+    }
+    if report.redirected == RedirectedClients::AllButKafka {
+        warnings.push(
+            "Kafka clients cannot follow, because this cluster has no Kafka listener; add one, and repeat the switch"
+                .into(),
+        );
     }
     rejoin::release_writes(mirror).await.map_err(|error| {
         Error::Refused(format!("the standby is promoted, but may still reject writes: {error}; repeat the switch"))
@@ -347,7 +353,9 @@ impl<'a> MirrorProcess<'a> {
         if self.reports.is_none() {
             (self.options.check_access)().await?;
         }
-        let attach = AttachMirror { source: identity, takes_over: self.takes_over, is_switch: self.is_switch };
+        let selection = Some(self.options.selection.clone());
+        let attach =
+            AttachMirror { source: identity, takes_over: self.takes_over, is_switch: self.is_switch, selection };
         let status = match self.mirror.change(Change::Attach(attach)).await {
             Err(error) if error.code() == Some(ErrorCode::FailedPrecondition) => {
                 return Err(Error::Stopped(error.to_string()));

@@ -10,6 +10,8 @@ use weft_proto::v1::{
 use weft_sdk::{Client, ErrorCode};
 
 use super::checkpoint::TopicCheckpoint;
+use super::comparison::{self, ComparedCounts};
+use super::redirect::RedirectedClients;
 use super::standby::full_name;
 use super::weft_source::IDENTITY_PREFIX;
 use super::{
@@ -62,8 +64,10 @@ pub struct PromoteReport {
     pub fence: MirrorFence,
     /// The groups and schedules that [`PromoteOptions::paused`] has kept from running.
     pub paused: Vec<PausedWork>,
-    /// Whether a switch has made its source send clients to the standby.
-    pub is_redirected: bool,
+    /// The clients that the source of a switch sends to the standby.
+    pub redirected: RedirectedClients,
+    /// The result of a switch's comparison with the source. `warnings` describes the differences.
+    pub compared: Option<ComparedCounts>,
 }
 
 /// The numbers of objects that a promotion has restored.
@@ -132,7 +136,8 @@ pub(super) async fn complete(
         counts: None,
         fence: status.fence(),
         paused: Vec::new(),
-        is_redirected: false,
+        redirected: RedirectedClients::None,
+        compared: None,
     };
     if status.phase() == MirrorPhase::Promoted {
         return Ok(report);
@@ -153,11 +158,15 @@ pub(super) async fn complete(
             )));
         }
     };
+    let mut warnings = [restored.warnings, restored.refused].concat();
+    // Only the read-only topics can still equal the source's.
+    if status.promotion() == MirrorPromotion::Planned && !options.paused {
+        report.compared = Box::pin(comparison::compare(&mirror.client, &checkpoint, &mut warnings)).await;
+    }
     if holds_writes {
         rejoin::hold_writes(&mirror.client).await?;
     }
     report.fence = mirror.change(Change::Finish(true)).await?.mirror.unwrap_or_default().fence();
-    let warnings = [restored.warnings, restored.refused].concat();
     report.cut_ms = checkpoint.sealed_ms.or(report.cut_ms);
     report.counts = Some(PromotedCounts::of(&checkpoint));
     let missing_topics = checkpoint.missing.into_iter().map(|topic| topic.name).collect();

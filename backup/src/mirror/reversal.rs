@@ -190,7 +190,8 @@ async fn attach(mirror: &MirrorHandle, source: String, options: &MirrorOptions) 
         }
         mirror.change(Change::Delete(false)).await?;
     }
-    let attach = AttachMirror { source, takes_over: true, is_switch: false };
+    let attach =
+        AttachMirror { source, takes_over: true, is_switch: false, selection: Some(options.selection.clone()) };
     let status = mirror.change(Change::Attach(attach)).await?.mirror.unwrap_or_default();
     Ok(Standby::new(mirror.clone(), status, options.clone()))
 }

@@ -129,6 +129,11 @@ impl WeftSource {
         }
     }
 
+    /// Returns the topics that are not copied, as `NAMESPACE/NAME`.
+    pub fn excluded_topics(&self) -> Vec<String> {
+        self.excluded.iter().cloned().collect()
+    }
+
     /// Whether a mirror writes topics of this cluster.
     ///
     /// # Errors

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use weft_backup::mirror::{
-    self, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, PromotedCounts, WeftSource,
+    self, ComparedCounts, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, PromotedCounts,
+    RedirectedClients, WeftSource,
 };
 use weft_cli_base::args::{Mirror as Command, MirrorSourceArgs};
 use weft_cli_base::context;
@@ -17,7 +18,7 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, format_time, plural};
 use weft_cli_base::server::Target;
 use weft_cli_base::signals::ShutdownSignals;
-use weft_proto::v1::{MirrorFence, MirrorPromotion};
+use weft_proto::v1::{MirrorFence, MirrorPromotion, MirrorSelection};
 
 /// The timeout of most requests, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,7 +34,10 @@ enum SourceAction {
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     match command {
         Command::Run { source, interval } => with_source(SourceAction::Run { interval }, source, target, output).await,
-        Command::Switch { source, drain } => with_source(SourceAction::Switch { drain }, source, target, output).await,
+        Command::Switch { mut source, drain } => {
+            add_stored_selection(&mut source, target).await?;
+            with_source(SourceAction::Switch { drain }, source, target, output).await
+        }
         Command::Cancel { source, source_only } => {
             with_source(SourceAction::Cancel { source_only }, source, target, output).await
         }
@@ -51,6 +55,18 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             output.print_result(&json!({"deleted": name}), format_args!("deleted mirror {name}"))
         }
     }
+}
+
+/// Adds the mirror's excluded topics to the flags, and its selected ones unless the flags have others.
+async fn add_stored_selection(args: &mut MirrorSourceArgs, target: &Target) -> Result<(), Failure> {
+    let stored = mirror::stored_selection(&target.connect().await?, &args.name).await?;
+    if args.kafka.topics.is_empty() {
+        args.kafka.topics = stored.topics;
+    }
+    args.excluded_topics.extend(stored.excluded_topics);
+    args.excluded_topics.sort();
+    args.excluded_topics.dedup();
+    Ok(())
 }
 
 async fn with_source(
@@ -72,6 +88,12 @@ async fn with_source(
     };
 
     if !args.kafka.from_kafka.is_empty() {
+        if args.kafka.topics.is_empty() && !matches!(action, SourceAction::Cancel { .. }) {
+            return Err(Failure::invalid("no Kafka topics are selected; pass --topic"));
+        }
+        let selection =
+            MirrorSelection { topics: args.kafka.topics.clone(), excluded_topics: args.excluded_topics.clone() };
+        let options = MirrorOptions { selection, ..options };
         return Box::pin(perform(action, kafka::source(args, &target.namespace)?, options, target, output)).await;
     }
     if args.from.is_empty() && args.from_context.is_none() {
@@ -79,8 +101,9 @@ async fn with_source(
     }
     let from = Target::new(context::complete(args.flags(), args.from_context.as_deref())?);
     let client = from.lazy_client(TIMEOUT)?;
-    let options = MirrorOptions { check_access: access::check(&from, target), ..options };
     let source = WeftSource::new(client, &args.excluded_topics, options.on_notice.clone());
+    let selection = MirrorSelection { topics: Vec::new(), excluded_topics: source.excluded_topics() };
+    let options = MirrorOptions { selection, check_access: access::check(&from, target), ..options };
     Box::pin(perform(action, source, options, target, output)).await
 }
 
@@ -143,7 +166,7 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
         report.cut_ms.map_or_else(|| "without a cut".to_owned(), |ms| format!("at the cut of {}", format_time(ms)));
     let (kind, result) = match report.promotion {
         MirrorPromotion::Planned if report.warnings.is_empty() => ("planned", "without loss".to_owned()),
-        MirrorPromotion::Planned => ("planned", "with all events, and the warnings above".to_owned()),
+        MirrorPromotion::Planned => ("planned", "with the warnings above".to_owned()),
         MirrorPromotion::AllEvents => ("all_events", format!("{cut}, with all copied events")),
         MirrorPromotion::PartialCut => ("partial_cut", format!("{cut}, which is partial")),
         MirrorPromotion::LastCut | MirrorPromotion::Unspecified => ("last_cut", cut),
@@ -167,15 +190,33 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
             plural(kafka_groups, "Kafka group")
         ));
     }
-    let advice = match report.is_redirected {
-        true => "SDK and Kafka clients follow; point the cluster's name here, and restart agents",
-        false => "connect applications to this cluster",
+    let mut compared = json!(null);
+    if let Some(ComparedCounts { end_offsets, group_positions, definitions, differences }) = report.compared {
+        compared = json!({
+            "end_offsets": end_offsets, "group_positions": group_positions, "definitions": definitions,
+            "differences": differences,
+        });
+        lines.push(format!(
+            "compared {}, {} and {} with the source: {}",
+            plural(end_offsets, "end offset"),
+            plural(group_positions, "group position"),
+            plural(definitions, "definition"),
+            plural(differences, "difference")
+        ));
+    }
+    let advice = match report.redirected {
+        RedirectedClients::All => "SDKs, agents and Kafka clients follow; point the cluster's name here",
+        RedirectedClients::Weft | RedirectedClients::AllButKafka => {
+            "SDKs and agents follow; point the cluster's name here"
+        }
+        RedirectedClients::None => "connect applications to this cluster",
     };
     lines.push(format!("promoted mirror {name} {result}; {advice}"));
     let object = json!({
         "promoted": name, "promotion": kind, "cut_ms": report.cut_ms, "warnings": report.warnings,
         "missing_topics": report.missing_topics, "fence": status::fence(report.fence),
-        "paused": crate::backup::paused_json(&report.paused), "redirected": report.is_redirected, "counts": counts,
+        "paused": crate::backup::paused_json(&report.paused), "redirected": report.redirected != RedirectedClients::None,
+        "counts": counts, "compared": compared,
     });
     output.print_result_lines(&object, &lines)
 }

@@ -36,7 +36,7 @@ pub enum Mirror {
     /// Switch to the standby without loss: stop writes at the source, copy the rest, and promote.
     ///
     /// A Weft source stays read-only, and redirects its clients to the standby. Stop the clients of a Kafka source yourself.
-    /// If the switch fails or is interrupted with Ctrl-C, it is cancelled.
+    /// If the switch fails or is interrupted with Ctrl-C, it is cancelled. --topic and --exclude-topic need not be repeated.
     #[command(after_help = "Examples:
   weft mirror switch --server standby:7400 --from primary:7400")]
     Switch {

@@ -6,6 +6,7 @@ mod set_aside;
 
 use std::sync::Arc;
 
+use prost::Message;
 use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::history::{first_epoch, next_floor};
@@ -30,6 +31,7 @@ const MIRRORS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 64;
 /// The limit of a source's identity, and of a reported problem.
 const TEXT_BYTES_MAX: usize = 1_024;
+const SELECTION_BYTES_MAX: usize = 64 << 10;
 
 /// The least distance between a promotion's first epoch and the source's last known one. It covers the source's later elections.
 const EPOCHS_SKIPPED: u32 = 1_000;
@@ -96,6 +98,12 @@ impl State {
             (Change::Attach(attach), phase @ (Following | Switching))
                 if is_holder || attach.takes_over && (attach.is_switch || phase == Following) =>
             {
+                if attach.selection.as_ref().is_some_and(|selection| selection.encoded_len() > SELECTION_BYTES_MAX) {
+                    return Err(invalid(format!(
+                        "a mirror's selection of topics can have {SELECTION_BYTES_MAX} bytes"
+                    )));
+                }
+                mirror.selection.clone_from(&attach.selection);
                 self.begin_epoch(&mut mirror, *holder, if attach.is_switch { Switching } else { Following });
             }
             (Change::Report(report), _) if is_holder => self.record_report(&mut mirror, report),
@@ -320,6 +328,7 @@ impl State {
 /// Returns the feature that a change needs.
 pub(super) fn feature_of(request: &ChangeMirrorRequest) -> Feature {
     match &request.change {
+        Some(Change::Attach(attach)) if attach.selection.is_some() => Feature::ExpiringSwitches,
         Some(Change::PutTopic(topic)) if topic.term > 0 => Feature::ExpiringSwitches,
         Some(Change::Report(report)) if report.round.is_some() => Feature::PartialCuts,
         Some(Change::Promote(kind)) if *kind == MirrorPromotion::PartialCut as i32 => Feature::PartialCuts,

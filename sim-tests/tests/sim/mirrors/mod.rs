@@ -269,10 +269,12 @@ impl Sites {
 
     async fn switch(&self) -> Result<PromoteReport, Error> {
         let target = &self.standby.client;
-        match self.protocol {
-            SourceProtocol::Weft => Box::pin(mirror::switch(target, &mut self.weft_source(), &options())).await,
-            SourceProtocol::Kafka => Box::pin(mirror::switch(target, &mut self.kafka_source(), &options())).await,
-        }
+        let report = match self.protocol {
+            SourceProtocol::Weft => Box::pin(mirror::switch(target, &mut self.weft_source(), &options())).await?,
+            SourceProtocol::Kafka => Box::pin(mirror::switch(target, &mut self.kafka_source(), &options())).await?,
+        };
+        assert!(report.compared.is_none_or(|compared| compared.differences == 0), "{report:?}");
+        Ok(report)
     }
 
     async fn cancel(&self) -> Result<(), Error> {

@@ -1,7 +1,7 @@
 //! Planned switches, and their cancellation.
 
 use tokio::time::{sleep, timeout};
-use weft_backup::mirror::{self, MirrorOptions};
+use weft_backup::mirror::{self, MirrorOptions, RedirectedClients};
 use weft_proto::v1::schedule::When;
 use weft_proto::v1::{CatchUp, Schedule, WriteMode};
 use weft_sdk::{Ack, Event, GroupSettings, StartAt};
@@ -186,6 +186,23 @@ fn a_sealed_source_resumes_only_after_the_standby_has_cancelled_the_killed_switc
         source.publish("orders", "first").await?;
         sites.caught_up().await;
         assert_eq!(standby.values("orders").await, ["first"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_switch_counts_what_it_has_compared() {
+    run(2163, 1, |sites| async move {
+        let source = &sites.source;
+        source.client.topics().create("orders", 3).await?;
+        source.client.groups().create("orders", "billing", StartAt::Earliest, GroupSettings::default()).await?;
+        source.publish("orders", "first").await?;
+
+        let report = sites.switch().await?;
+        let compared = report.compared.expect("the standby responds");
+        assert_eq!((compared.end_offsets, compared.group_positions), (3, 3));
+        assert!(compared.definitions >= 2 && report.warnings.is_empty(), "{report:?}");
+        assert_eq!(report.redirected, RedirectedClients::All);
         Ok(())
     });
 }

@@ -21,7 +21,10 @@ fn change(holder: u64, change: Change) -> Command {
 }
 
 fn attach(holder: u64, is_switch: bool) -> Command {
-    change(holder, Change::Attach(AttachMirror { source: "weft:1".into(), takes_over: true, is_switch }))
+    change(
+        holder,
+        Change::Attach(AttachMirror { source: "weft:1".into(), takes_over: true, is_switch, selection: None }),
+    )
 }
 
 fn checkpoint(epoch: u64, end_offset: u64) -> Command {
@@ -316,7 +319,8 @@ fn a_reversal_and_continued_producers_need_level_6_and_do_not_change() {
     let create = CreateTopic { name: "orders".into(), partitions: 1, event_bytes_max: 1_000, ..Default::default() };
     let Some(Outcome::Topic(topic)) = log.ok(Command::CreateTopic(create)) else { panic!("a topic") };
     log.ok(set_mode(v1::WriteMode::Sealed, 1, "dr", 5));
-    let attach = AttachMirror { source: "weft:0000000000000001".into(), takes_over: true, is_switch: true };
+    let attach =
+        AttachMirror { source: "weft:0000000000000001".into(), takes_over: true, is_switch: true, selection: None };
     log.ok(change(1, Change::Attach(attach)));
 
     let checkpoint = Some(MirrorCheckpoint { first_offset: 1, end_offset: 2 });
@@ -440,4 +444,25 @@ fn epochs_continue_above_the_term_of_a_planned_switch() {
         log.ok(command);
     }
     assert_eq!(log.state.to_proto().topics[0].first_epoch, first_epoch + term + 1_000);
+}
+
+#[test]
+fn a_selection_needs_level_7_and_is_limited() {
+    let selecting = |topic: String| {
+        let selection = Some(v1::MirrorSelection { topics: vec![topic], excluded_topics: vec!["tmp.*".into()] });
+        change(
+            1,
+            Change::Attach(AttachMirror { source: "kafka:1".into(), takes_over: true, is_switch: false, selection }),
+        )
+    };
+    let mut log = at_level_5();
+    log.refused_with(selecting("*".into()), ErrorCode::FeatureLevel, "level 7");
+    log.state.level = Feature::ExpiringSwitches.level();
+    log.refused_with(selecting("x".repeat(70_000)), ErrorCode::InvalidArgument, "selection");
+    log.ok(selecting("*".into()));
+
+    let stored = MirrorStatus { selection: status(&log).selection.clone(), ..Default::default() };
+    assert_eq!(stored.selection.as_ref().unwrap().topics, ["*"]);
+    let command = level::command(selecting("*".into()));
+    weft_fuzz::golden("registry-mirror-selection", &[command.encode_to_vec(), stored.encode_to_vec()].concat());
 }

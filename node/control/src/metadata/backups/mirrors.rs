@@ -50,10 +50,12 @@ impl BackupAdmin {
                     .map_err(|message| error(ErrorCode::InvalidArgument, message))?;
             }
 
-            if !self.supports_expiring_switches()
-                && let Some(Change::PutTopic(topic)) = &mut request.change
-            {
-                topic.term = 0;
+            if !self.supports_expiring_switches() {
+                match &mut request.change {
+                    Some(Change::Attach(attach)) => attach.selection = None,
+                    Some(Change::PutTopic(topic)) => topic.term = 0,
+                    _ => {}
+                }
             }
 
             let name = request.name.clone();
