@@ -31,7 +31,7 @@ pub struct Checkpoint {
     /// Absent unless the source is Weft.
     pub(super) cluster: Option<Cluster>,
     pub(super) removed: RemovedRules,
-    /// The topics that a partial cut lacks. `topics` has their state at the last cut that had them, if any.
+    /// The topics that the cut lacks. `topics` has their state at the last cut that had them, if any.
     pub(super) missing: Vec<OlderTopic>,
     /// The IDs of the copies whose topics the source no longer had.
     pub(super) deleted: BTreeSet<u32>,

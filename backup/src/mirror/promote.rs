@@ -56,7 +56,7 @@ pub struct PromoteReport {
     pub cut_ms: Option<i64>,
     /// Differences from the source at that cut.
     pub warnings: Vec<String>,
-    /// The topics that a partial cut lacks, as `NAMESPACE/NAME`.
+    /// The topics that the cut lacks, as `NAMESPACE/NAME`.
     pub missing_topics: Vec<String>,
     /// What the cluster has taken over. `None` if an earlier attempt has completed the promotion.
     pub counts: Option<PromotedCounts>,

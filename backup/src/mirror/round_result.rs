@@ -13,7 +13,7 @@ const DELAY_MAX: Duration = Duration::from_secs(30);
 const TOPICS_LISTED_MAX: usize = 32;
 const TOPICS_PER_PROBLEM: usize = 3;
 
-/// The cut that a round has completed.
+/// The cut that a round has completed with all topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CompletedCut {
     None,
@@ -28,6 +28,20 @@ pub(super) struct RoundResult {
 }
 
 impl RoundResult {
+    /// `new_topics` are missing even from the cut that is `completed`.
+    pub(super) fn new(
+        completed: CompletedCut,
+        mut missing: BTreeMap<String, MissingTopic>,
+        new_topics: BTreeMap<String, MissingTopic>,
+    ) -> RoundResult {
+        let completed = if new_topics.is_empty() { completed } else { CompletedCut::None };
+        for (name, topic) in new_topics {
+            let detail = format!("missing from all cuts until its first copy is complete; {}", topic.detail);
+            missing.insert(name, MissingTopic { detail, ..topic });
+        }
+        RoundResult { completed, missing }
+    }
+
     /// Whether a backlog is left, so that the next round should begin at once.
     pub(super) fn has_backlog(&self) -> bool {
         self.missing.values().any(|missing| missing.state == MirrorTopicState::Copying)

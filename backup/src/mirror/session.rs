@@ -1,7 +1,7 @@
 //! The rounds of one epoch. A session ends with its first failure, so it never has to account for a request whose outcome is unknown.
 //!
 //! Readers see the last complete cut, because a promotion must not take back what they have read. Until there is one, they see
-//! partial cuts.
+//! partial cuts. From Kafka, which has no consistent cuts, a cut is also complete without the topics that are new since then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use weft_proto::v1::{self, MirrorCheckpoint, MirrorReport, MirrorRound, MirrorSt
 
 use super::checkpoint::{RemovedRules, TopicCheckpoint};
 use super::checkpoint_log::Extent;
+use super::copied_cut::MissingTopic;
 use super::pending_cut::{PendingCut, PendingState};
 use super::round_result::{CompletedCut, RoundResult};
 use super::standby::{RetentionNeed, full_name};
@@ -82,13 +83,14 @@ impl MirrorSession {
         let mut cut = Box::pin(source.copy(&self.standby)).await?;
         cut.checkpoint.cut_ms = cut_ms;
         cut.checkpoint.deleted = deleted_topics::find(&present, &cut);
+        let new_topics = self.omit_new_topics(&mut cut);
         if !cut.missing.is_empty() {
-            return Box::pin(self.end_partial_round(cut, &present)).await;
+            return Box::pin(self.end_partial_round(cut, new_topics, &present)).await;
         }
 
         self.pending = None;
         self.standby.known().retention_need = RetentionNeed::Release;
-        let result = RoundResult { completed: CompletedCut::Own, missing: BTreeMap::new() };
+        let result = RoundResult::new(CompletedCut::Own, cut.missing, new_topics);
         let mut checkpoint = cut.checkpoint;
         let round = self.describe(&result, &checkpoint, &present);
         self.commit(Some(&mut checkpoint), None, round, &result).await?;
@@ -98,7 +100,33 @@ impl MirrorSession {
         Ok(result)
     }
 
-    async fn end_partial_round(&mut self, cut: CopiedCut, present: &[v1::Topic]) -> Result<RoundResult, Error> {
+    /// Takes the topics of a Kafka source out of a cut if they are in their first copy, and returns them.
+    ///
+    /// A topic that replaces an earlier copy stays, because the last complete cut has all of that copy's events.
+    fn omit_new_topics(&self, cut: &mut CopiedCut) -> BTreeMap<String, MissingTopic> {
+        let mut omitted = BTreeMap::new();
+        if cut.checkpoint.cluster.is_some() || self.standby.status().checkpoint.is_none() {
+            return omitted;
+        }
+        let known = BTreeSet::from_iter(self.revealed.topics.values().map(|topic| topic.saved.full_name()));
+        for (id, name) in Vec::from_iter(cut.checkpoint.topics.iter().map(|(id, topic)| (*id, topic.saved.full_name())))
+        {
+            let is_new = self.standby.cut_ms_of_id(id).is_none() && !known.contains(&name);
+            if is_new && cut.state_of(&name) == Some(MirrorTopicState::Copying) {
+                cut.checkpoint.topics.remove(&id);
+                cut.checkpoint.add_missing(&name, Some(id), None);
+                omitted.extend(cut.missing.remove_entry(&name));
+            }
+        }
+        omitted
+    }
+
+    async fn end_partial_round(
+        &mut self,
+        cut: CopiedCut,
+        new_topics: BTreeMap<String, MissingTopic>,
+        present: &[v1::Topic],
+    ) -> Result<RoundResult, Error> {
         let mut earlier = self.advance_pending(&cut).await?;
         let has_older_pending = self.pending.is_some();
         if !has_older_pending {
@@ -106,8 +134,8 @@ impl MirrorSession {
         }
 
         let completed = if earlier.is_some() { CompletedCut::Earlier } else { CompletedCut::None };
-        let result = RoundResult { completed, missing: cut.missing };
-        let mut partial = self.with_older_states(cut.checkpoint, &result, earlier.as_ref(), present);
+        let mut partial = self.with_older_states(cut.checkpoint, &cut.missing, earlier.as_ref(), present);
+        let result = RoundResult::new(completed, cut.missing, new_topics);
         let round = self.describe(&result, &partial, present);
         self.commit(earlier.as_mut(), Some(&mut partial), round, &result).await?;
 
@@ -151,14 +179,14 @@ impl MirrorSession {
     fn with_older_states(
         &self,
         mut checkpoint: Checkpoint,
-        result: &RoundResult,
+        missing: &BTreeMap<String, MissingTopic>,
         completed: Option<&Checkpoint>,
         present: &[v1::Topic],
     ) -> Checkpoint {
         let mut ids = BTreeMap::from_iter(present.iter().map(|topic| (full_name(topic), topic.id)));
         ids.extend(checkpoint.topics.iter().map(|(id, topic)| (topic.saved.full_name(), *id)));
 
-        for name in result.missing.keys() {
+        for name in missing.keys() {
             let Some(&id) = ids.get(name) else {
                 checkpoint.add_missing(name, None, None);
                 continue;

@@ -169,6 +169,9 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
         MirrorPromotion::Planned => ("planned", "with the warnings above".to_owned()),
         MirrorPromotion::AllEvents => ("all_events", format!("{cut}, with all copied events")),
         MirrorPromotion::PartialCut => ("partial_cut", format!("{cut}, which is partial")),
+        MirrorPromotion::LastCut if !report.missing_topics.is_empty() => {
+            ("last_cut", format!("{cut}, which lacks {}", plural(report.missing_topics.len(), "topic")))
+        }
         MirrorPromotion::LastCut | MirrorPromotion::Unspecified => ("last_cut", cut),
     };
     let mut lines: Vec<String> = report.warnings.iter().map(|warning| format!("warning: {warning}")).collect();

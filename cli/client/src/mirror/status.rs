@@ -27,9 +27,11 @@ pub(super) fn show(mirrors: &[MirrorStatus], check: bool, output: &mut Output) -
 }
 
 fn is_healthy(mirror: &MirrorStatus) -> bool {
+    let lacks_new_topics =
+        mirror.round.as_ref().is_some_and(|it| it.partial_checkpoint.is_none() && it.topics_missing > 0);
     match mirror.phase() {
         MirrorPhase::Promoted => mirror.fence() != MirrorFence::Pending,
-        _ => mirror.running && mirror.problem.is_empty() && mirror.checkpoint.is_some(),
+        _ => mirror.running && mirror.problem.is_empty() && mirror.checkpoint.is_some() && !lacks_new_topics,
     }
 }
 

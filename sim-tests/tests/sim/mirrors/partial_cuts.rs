@@ -2,7 +2,7 @@
 
 use tokio::time::sleep;
 use weft_backup::mirror::PromoteOptions;
-use weft_proto::v1::{MirrorPromotion, MirrorTopicState};
+use weft_proto::v1::{MirrorPromotion, MirrorRound, MirrorTopicState};
 use weft_sdk::{Event, GroupSettings, StartAt, event};
 use weft_sim::plan::Fault;
 use weft_sim::workload::kafka::transactions::client::{Producer, Protocol};
@@ -256,6 +256,39 @@ fn a_topic_that_needs_an_operator_fails_a_switch_but_not_the_other_topics() {
         assert!(standby.client.cluster().status().await?.problems.concat().contains("is failing: topic default/taken"));
         assert_eq!(sites.promote_with(partial()).await?.missing_topics, ["default/taken"]);
         assert_eq!(standby.values("orders").await, ["first"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_first_copy_of_a_new_topic_delays_the_others_only_if_the_source_is_weft() {
+    run_with_each_protocol(2164, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        source.client.topics().create("clicks", 1).await?;
+        sites.copy().await;
+        source.client.topics().create("archive", 1).await?;
+        for _ in 0..ARCHIVE_EVENTS {
+            source.send("archive", event("", vec![7; ARCHIVE_EVENT_BYTES])).await?;
+        }
+        source.publish("clicks", "first").await?;
+
+        sites.inject(Fault::SlowSyncs { node: 1, by: ms(50), lasts: ms(60_000) });
+        let process = sites.follow();
+        let is_copying = |round: &MirrorRound| round.topics_missing == 1 && round.number >= 2;
+        while !sites.status().await.and_then(|status| status.round).as_ref().is_some_and(is_copying) {
+            sleep(ms(10)).await;
+        }
+        process.abort();
+        let round = sites.status().await.and_then(|status| status.round).expect("a round");
+        assert_eq!((&*round.topics[0].topic, round.topics[0].cut_ms), ("default/archive", 0));
+
+        let (clicks, missing): (&[&str], &[&str]) = match sites.protocol {
+            SourceProtocol::Weft => (&[], &[]),
+            SourceProtocol::Kafka => (&["first"], &["default/archive"]),
+        };
+        assert_eq!(standby.values("clicks").await, clicks);
+        assert_eq!(sites.promote(false).await?.missing_topics, missing);
+        assert_eq!(standby.values("clicks").await, clicks);
         Ok(())
     });
 }
