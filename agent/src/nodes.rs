@@ -11,7 +11,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use weft_common::address::{connect_first, host_without_port};
@@ -57,6 +57,8 @@ pub(crate) struct NodeDialer {
     tls: Mutex<Option<Arc<ClientConfig>>>,
     nodes: Mutex<NodeList>,
     lookups: LastLookups,
+    /// Notified after a move to another cluster, whose CAs the agent does not know yet.
+    refresh_wanted: Notify,
 }
 
 /// The destinations of redirected connections, as a node last described them.
@@ -76,6 +78,8 @@ struct NodeList {
     failed: BTreeSet<String>,
     /// The addresses at which tunnels may be open.
     used: BTreeSet<String>,
+    /// Counts the moves to a cluster that has taken over.
+    moves: u64,
 }
 
 impl NodeList {
@@ -120,9 +124,11 @@ impl NodeDialer {
                 agent_id: agent_id.into(),
                 captures: agent.captures(),
                 serves_pod: agent.pod.is_some(),
+                follows_redirects: true,
                 ..TunnelRequest::default()
             },
             lookups: LastLookups::default(),
+            refresh_wanted: Notify::new(),
             tls_files: agent.tls.clone(),
             tls: Mutex::new(agent.tls.as_ref().map(|files| files.config(&[])).transpose()?),
             nodes: Mutex::new(NodeList {
@@ -179,8 +185,8 @@ impl NodeDialer {
         request: &TunnelRequest,
         failure: Option<TunnelError>,
     ) -> Result<Tunnel, TunnelError> {
-        let TunnelRequest { namespace, agent_id, captures, serves_pod, .. } = self.template.clone();
-        let request = TunnelRequest { namespace, agent_id, captures, serves_pod, ..request.clone() };
+        let TunnelRequest { namespace, agent_id, captures, serves_pod, follows_redirects, .. } = self.template.clone();
+        let request = TunnelRequest { namespace, agent_id, captures, serves_pod, follows_redirects, ..request.clone() };
         let mut token = self.token.clone();
         token.mark_unchanged();
         let (address, io, response) = self.open_at_any(&request, failure).await?;
@@ -211,6 +217,18 @@ impl NodeDialer {
     async fn open_at_any(
         &self,
         request: &TunnelRequest,
+        service_failure: Option<TunnelError>,
+    ) -> Result<(String, Box<dyn Io>, TunnelResponse), TunnelError> {
+        let moves = self.nodes.lock().moves;
+        match self.open_at_candidates(request, service_failure).await {
+            Err(_) if self.nodes.lock().moves != moves => self.open_at_candidates(request, None).await,
+            result => result,
+        }
+    }
+
+    async fn open_at_candidates(
+        &self,
+        request: &TunnelRequest,
         mut service_failure: Option<TunnelError>,
     ) -> Result<(String, Box<dyn Io>, TunnelResponse), TunnelError> {
         let candidates = self.nodes.lock().candidates(self.host.random_id());
@@ -235,7 +253,11 @@ impl NodeDialer {
         address: &str,
         request: &TunnelRequest,
     ) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
-        let result = match self.request(address, request).await {
+        let response = self.request(address, request).await;
+        if let Ok((_, response)) = &response {
+            self.follow_redirect(address, &response.redirect_addresses);
+        }
+        let result = match response {
             Ok((io, response)) if response.error.is_none() => Ok((io, response)),
             Ok((_, response)) => Err(match TunnelError::of(response).expect("it has an error") {
                 TunnelError::NodeFailed(reason) => TunnelError::NodeFailed(format!("{address}: {reason}")),
@@ -248,6 +270,21 @@ impl NodeDialer {
             _ => drop(self.nodes.lock().failed.remove(address)),
         }
         result
+    }
+
+    /// Replaces the members with the nodes of the cluster that has taken over from the node at `from`.
+    fn follow_redirect(&self, from: &str, addresses: &[String]) {
+        let mut nodes = self.nodes.lock();
+        // After the move, the configured servers still redirect.
+        let has_moved = !nodes.members.contains_key(from) && addresses.iter().any(|it| nodes.members.contains_key(it));
+        if addresses.is_empty() || has_moved {
+            return;
+        }
+        tracing::info!(?addresses, "moving to the cluster that has taken over");
+        nodes.members = addresses.iter().map(|address| (address.clone(), String::new())).collect();
+        nodes.failed.retain(|address| !addresses.contains(address));
+        nodes.moves += 1;
+        self.refresh_wanted.notify_one();
     }
 
     /// Sends the current token, unless the request has one.
@@ -326,7 +363,10 @@ impl NodeDialer {
                     }
                 }
             }
-            sleep(RETRY_INTERVAL).await;
+            if timeout(RETRY_INTERVAL, self.refresh_wanted.notified()).await.is_ok() {
+                due = Instant::now();
+                continue;
+            }
 
             if self.is_cut_off.load(Ordering::Relaxed) && self.can_resolve().await {
                 self.is_cut_off.store(false, Ordering::Relaxed);

@@ -108,12 +108,19 @@ impl Target {
             .start()?)
     }
 
+    /// Like `connect`, but moves to the standby after a switch, as an application does.
+    pub async fn connect_following_redirects(&self) -> Result<Client, Failure> {
+        self.connect_with(self.following_redirects()?, TIMEOUT, !crate::output::wants_json()).await
+    }
+
     fn client(&self) -> Result<Builder, Failure> {
-        let builder = Client::builder()
-            .servers(self.servers.iter().cloned())
-            .namespace(&self.namespace)
-            .tls(self.tls()?)
-            .ignore_redirects();
+        Ok(self.following_redirects()?.ignore_redirects())
+    }
+
+    /// Returns the builder of a client that moves to the standby after a switch.
+    pub fn following_redirects(&self) -> Result<Builder, Failure> {
+        let builder =
+            Client::builder().servers(self.servers.iter().cloned()).namespace(&self.namespace).tls(self.tls()?);
         Ok(match self.token()? {
             Some(token) => builder.token(token),
             None => builder,

@@ -18,7 +18,7 @@ pub use guard::ChildRole;
 use guard::CommandGuard;
 
 pub async fn run(args: args::Lock, target: &Target) -> Result<(), Failure> {
-    let client = target.connect().await?;
+    let client = target.connect_following_redirects().await?;
     let lock = acquire(&client, &args).await?;
     let outcome = supervise(&args, &lock).await.map_err(|error| cannot_run(&args, &error));
     if let Err(error) = lock.release().await {

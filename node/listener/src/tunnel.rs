@@ -5,11 +5,13 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use http::HeaderValue;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::registry::REDIRECT_DELAY;
 use weft_host::{BoxFuture, Connection, ConnectionPermit, FairShare, Io, Subtask, capacity, hang_up};
 use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode};
@@ -44,6 +46,8 @@ pub trait TunnelBackend: ControlBackend {
     ) -> BoxFuture<'a, Result<TunnelTarget, TunnelRejection>>;
     /// Counts a tunnel whose caller has no valid token or no role as a denied call to its destination.
     fn record_denial<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, ()>;
+    /// Resolves once another cluster has taken over, with the response that sends an agent there.
+    fn redirected(&self) -> BoxFuture<'_, TunnelResponse>;
 }
 
 /// Serves a connection in another protocol than HTTP.
@@ -159,11 +163,19 @@ impl ClientListener {
                 return finish(io, Err(error)).await;
             }
         };
+        let mut redirected = if request.follows_redirects { backend.redirected() } else { Box::pin(pending()) };
+        if let Some(response) = (&mut redirected).now_or_never() {
+            return finish(io, Ok(response)).await;
+        }
         if request.destination == CONTROL_API {
             let caller = Caller { has_agent: true, ..tunnel.caller.clone().over(peer.is_encrypted) };
             let expires_at = certificate_time_left.map(|left| tokio::time::Instant::now() + left);
             let agent = ControlAgent { caller, request, certificate_expires_at: expires_at };
-            return Box::pin(self.serve_control(io, agent, backend.clone(), stop)).await;
+            tokio::select! {
+                biased;
+                () = Box::pin(self.serve_control(io, agent, backend.clone(), stop)) => return,
+                _ = redirected => return,
+            }
         }
         let _share = match self.tunnel_share(&request, &tunnel.caller) {
             Ok(share) => share,
@@ -190,8 +202,17 @@ impl ClientListener {
         let _renewable = listener.renewals.add(&request, control.token.clone());
         let session = tunnel.workload.caller.clone();
         let token = request.token.clone();
-        let mut ended =
-            pin!(listener.access.session_ended(&token, tunnel.caller.clone(), session, control.token.subscribe()));
+        let stop = stop.child_token();
+        let retirement = retire(redirected, stop.clone(), matches!(target, TunnelTarget::Frontend(_)));
+        let session_ended =
+            listener.access.session_ended(&token, tunnel.caller.clone(), session, control.token.subscribe());
+        let mut ended = pin!(async {
+            tokio::select! {
+                biased;
+                reason = session_ended => reason,
+                reason = retirement => reason,
+            }
+        });
         let serving = async {
             match target {
                 TunnelTarget::Requests(target) => self.serve_tunnel_requests(io, peer, tunnel, target, stop).await,
@@ -333,6 +354,17 @@ impl ClientListener {
         }
         serving.await;
     }
+}
+
+/// Makes a tunnel's workload dial again after a redirect. Requests finish first, and a TCP service's connections stay open.
+async fn retire(redirected: BoxFuture<'_, TunnelResponse>, stop: CancellationToken, is_frontend: bool) -> Error {
+    let response = redirected.await;
+    stop.cancel();
+    if !is_frontend {
+        return pending().await;
+    }
+    sleep(REDIRECT_DELAY).await;
+    response.error.unwrap_or_default()
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, Error> {

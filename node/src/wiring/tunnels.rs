@@ -162,6 +162,19 @@ impl MeshTunnels {
 }
 
 impl TunnelBackend for MeshTunnels {
+    fn redirected(&self) -> BoxFuture<'_, TunnelResponse> {
+        let mut views = self.view.clone();
+        Box::pin(async move {
+            let view = views.wait_for(|view| view.registry.redirect().is_some()).await.map(|view| view.clone()).ok();
+            let Some(view) = view else { return std::future::pending().await };
+            TunnelResponse {
+                error: view.registry.check_not_redirected().err(),
+                redirect_addresses: view.registry.redirect().map(|it| it.client_addresses.clone()).unwrap_or_default(),
+                ..TunnelResponse::default()
+            }
+        })
+    }
+
     fn describe<'a>(
         &'a self,
         caller: &'a Caller,

@@ -98,7 +98,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         inbound = Some((
             listeners,
             Offer {
-                client: target.lazy_client(REQUEST_TIMEOUT)?,
+                client: target.following_redirects()?.timeout(REQUEST_TIMEOUT).start()?,
                 address,
                 metadata: args.metadata.clone(),
                 ports,

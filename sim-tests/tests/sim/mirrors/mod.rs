@@ -1,5 +1,6 @@
 //! Mirrors between two clusters with different shard counts (guarantee P19).
 
+mod agents;
 mod backlogs;
 mod backups;
 mod calls;
