@@ -15,6 +15,7 @@ mod mistakes;
 mod partial_cuts;
 mod reminders;
 mod reversals;
+mod runbooks;
 mod stops;
 mod switches;
 mod topics;
