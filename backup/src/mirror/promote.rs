@@ -186,9 +186,6 @@ async fn restore(
     let topics = match_topics(standby, &mut checkpoint, &mut report.warnings).await?;
 
     try_all(topics.iter().map(|topic| settle(standby, topic, &checkpoint, promotion))).await?;
-    if promotion == MirrorPromotion::Planned {
-        producers::restore(standby, &checkpoint).await?;
-    }
     report.refused = definitions::apply(client, &checkpoint, &Checkpoint::default()).await?;
 
     let mut paused = Vec::new();
@@ -199,6 +196,9 @@ async fn restore(
     let positions: Vec<Vec<Positions>> = checkpoint.topics.values().map(positions).collect::<Result<_, _>>()?;
     report.refused.extend(groups(&targets, &positions).await?.into_iter().flatten());
     try_all(checkpoint.topics.iter().map(|(id, topic)| group_ids::restore(standby, *id, &topic.saved))).await?;
+    if promotion == MirrorPromotion::Planned {
+        producers::restore(standby, &checkpoint).await?;
+    }
     let kafka = targets.iter().zip(&positions).map(|(target, positions)| restore_kafka_groups(target, positions));
     report.refused.extend(try_all(kafka).await?.into_iter().flatten());
     let timers = checkpoint.topics.iter().map(|(id, topic)| restore_timers(standby, *id, topic));

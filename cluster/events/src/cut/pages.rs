@@ -111,6 +111,9 @@ impl CutPages {
                 self.page_for(session.encoded_len()).sessions.push(session);
             }
         }
+        for event in state.export_awaited() {
+            self.page_for(event.len()).awaited.push(event);
+        }
         for record in state.transaction_coordinator().export() {
             self.page_for(record.encoded_len()).transactional_ids.push(record.encode_to_vec().into());
         }

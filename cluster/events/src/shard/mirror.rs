@@ -6,13 +6,14 @@ use bytes::Bytes;
 use prost::Message;
 use weft_batch::{Batch, Producer};
 use weft_cluster_base::history::{self, GAP_OFFSETS_MIN};
-use weft_cluster_base::ids::{LogPosition, Offset, PartitionId, ProducerId};
+use weft_cluster_base::ids::{GroupId, LogPosition, Offset, PartitionId, ProducerId};
 use weft_cluster_registry::registry::SWITCHED_MESSAGE;
-use weft_proto::internal::v1::{ProducerState, RestoreState, WriteModeRecord};
+use weft_proto::internal::v1::{AwaitedEvent, ProducerState, Range, RestoreState, WriteModeRecord};
 use weft_proto::v1::{
     ErrorCode, MirrorBounds, MirrorStep, MirroredEvent, MirroredPartition, OffsetGap, RestoreProgress, WriteMode,
 };
 
+use super::awaited::{GroupOutcome, Outcomes};
 use super::outbox::is_shard;
 use super::producers::{PRODUCER_BATCHES_KEPT, Session};
 use super::restore::{CheckedRestore, OFFSET_MAX, from_offset, invalid};
@@ -77,6 +78,34 @@ impl State {
         self.write_mode.mode() == WriteMode::Sealed
     }
 
+    /// Whether a conditional publish of this batch continues until the seal. A lock would not outlast the wait for Kafka's clients.
+    pub(super) fn accepts_as_lock(&self, batch: Option<&Batch>) -> bool {
+        self.write_mode.accepts_locks && batch.is_some_and(|batch| batch.decode(0).is_ok_and(|event| event.ttl_s > 0))
+    }
+
+    /// Returns the awaited events that a planned switch carries to the standby, at which their publishers ask again.
+    pub fn export_awaited(&self) -> impl Iterator<Item = Bytes> {
+        self.awaited.to_proto().into_iter().map(|event| event.encode_to_vec().into())
+    }
+
+    /// Beyond the shard's capacity, the publisher gets a receipt without results.
+    fn continue_awaited(&mut self, id: PartitionId, event: AwaitedEvent) {
+        let now = self.log_time;
+        let is_new = self.awaited.outcomes(id, event.offset) == Outcomes::Unknown;
+        if !is_new || self.awaited.ensure_capacity(now, 1, event.groups.len()).is_err() {
+            return;
+        }
+        let groups = Vec::from_iter(event.groups.iter().map(|group| GroupId(group.group)));
+        self.awaited.add(id, event.offset, 1, &groups, now);
+        for group in event.groups {
+            let outcome = GroupOutcome { how: group.outcome(), result: group.result, reason: group.reason };
+            self.awaited.settle(id, GroupId(group.group), (event.offset, event.offset), now, |_| outcome.clone());
+        }
+        if event.told {
+            self.awaited.mark_reported(id, Range { first: event.offset, last: event.offset });
+        }
+    }
+
     /// Rejects a write from a mode on. The error is retryable, so clients continue if the switch is cancelled.
     pub(super) fn reject_from(&self, mode: WriteMode) -> Result<(), Refusal> {
         if self.write_mode.mode >= mode as i32 {
@@ -115,6 +144,7 @@ impl State {
         let mut mirror = self.check_step(id, step, batches)?;
         self.check_restored_delayed(id, state.delayed, delayed)?;
         let sessions: Vec<_> = step.sessions.iter().map(decode_session).collect::<Result<_, _>>()?;
+        let awaited: Vec<_> = step.awaited.iter().map(decode_awaited).collect::<Result<_, _>>()?;
 
         mirror.epoch = step.epoch;
         let mut stored = Vec::new();
@@ -131,6 +161,9 @@ impl State {
         self.partition_mut(id).sparse.mirror = Some(mirror);
         for (producer, session) in sessions {
             self.partition_mut(id).producers.replace(producer, session);
+        }
+        for event in awaited {
+            self.continue_awaited(id, event);
         }
 
         let delayed = delayed.iter().map(|batch| self.delay_restored(at, batch, command, &mut state)).collect();
@@ -244,6 +277,11 @@ fn decode_session(encoded: &Bytes) -> Result<(ProducerId, Session), Refusal> {
         }
         _ => Err(invalid("a producer's session is not from a cut".to_owned())),
     }
+}
+
+fn decode_awaited(encoded: &Bytes) -> Result<AwaitedEvent, Refusal> {
+    let event = AwaitedEvent::decode(encoded.clone()).ok().filter(|event| event.offset < OFFSET_MAX);
+    event.ok_or_else(|| invalid("an awaited event is not from a cut".to_owned()))
 }
 
 fn last_event(batch: &Batch) -> MirroredEvent {

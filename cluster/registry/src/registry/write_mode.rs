@@ -100,6 +100,7 @@ impl State {
             holds_transactions: self.write_mode_owner.is_some(),
             reversed_index: self.write_mode.reversed_index,
             lease_index: 0,
+            accepts_locks: self.supports(Feature::ExpiringSwitches),
         };
     }
 

@@ -7,20 +7,23 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use weft_backup::mirror::{self, MirrorOptions};
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use weft_kafka_wire::messages::heartbeat::HeartbeatRequest;
+use weft_kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use weft_kafka_wire::messages::metadata::MetadataRequest;
 use weft_kafka_wire::messages::transactions::{AddOffsetsToTxnRequest, EndTxnRequest};
-use weft_proto::v1::WriteMode;
-use weft_sdk::{Connector, GroupSettings, StartAt};
+use weft_proto::v1::{HandledAs, WriteMode};
+use weft_sdk::kafka_groups::KafkaGroupOffset;
+use weft_sdk::{Connector, GroupSettings, Retention, StartAt};
 use weft_sim::workload::dial;
 use weft_sim::workload::kafka::transactions::client::{Broker, Producer, Protocol};
-use weft_sim::workload::queries::eventually;
+use weft_sim::workload::queries::{create_topic, eventually};
 
 use super::switches::until_mode;
-use super::{Sites, run};
+use super::{Sites, options, run};
 use crate::scenarios::ms;
 
 const FOLLOW_MAX: std::time::Duration = ms(10_000);
@@ -255,6 +258,63 @@ fn a_producer_that_adds_a_group_but_sends_no_offsets_loses_its_connection() {
         assert!(!sink.broker.has_lost_request, "a slow commit and an idle producer keep their connection");
         sleep(ms(1_500)).await;
         assert!(sink.broker.attempt(3, &add).await.is_none());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_handled_publish_gets_its_result_from_the_standby() {
+    run(2166, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        create_late_topic(&sites, "orders").await?;
+        // The standby's groups get other IDs.
+        for group in ["obsolete", "billing", "audit"] {
+            source.client.groups().create("orders", group, StartAt::Earliest, GroupSettings::default()).await?;
+        }
+        source.client.groups().delete("orders", "obsolete").await?;
+        let client = source.application().await?;
+        let producer = client.producer("orders").handled(&["billing", "audit"], ms(60_000)).open().await?;
+        let mut receipt = Box::pin(producer.send(weft_sdk::event("", "first")).await?);
+        client.subscriber("orders").group("audit").await?.next().await?.handle.ack();
+        sites.switch().await?;
+
+        assert!(timeout(ms(5_000), &mut receipt).await.is_err(), "a group has yet to handle it");
+        let mut consumer = standby.client.subscriber("orders").group("billing").await?;
+        consumer.next().await?.handle.ack();
+        let handled = timeout(FOLLOW_MAX, receipt).await??.handled;
+        let mut outcomes = Vec::from_iter(handled.iter().map(|it| (&*it.group, it.outcome())));
+        outcomes.sort();
+        assert_eq!(outcomes, [("audit", HandledAs::Acked), ("billing", HandledAs::Acked)]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lock_survives_a_switch_that_waits_for_a_kafka_consumer() {
+    run(2167, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        create_topic(&source.client, "locks", 1, Retention { compacted: Some(true), ..Retention::default() }).await;
+        source.client.topics().create("orders", 1).await?;
+        source.publish("orders", "unread").await?;
+        let lagging = KafkaGroupOffset { topic: "orders".into(), ..KafkaGroupOffset::default() };
+        source.client.kafka_groups().set_offsets("reports", vec![lagging]).await?;
+        let join = JoinGroupRequest {
+            group_id: "reports".into(),
+            session_timeout_ms: 120_000,
+            rebalance_timeout_ms: 120_000,
+            protocol_type: "consumer".into(),
+            protocols: vec![JoinGroupRequestProtocol { name: "range".into(), ..Default::default() }],
+            ..JoinGroupRequest::default()
+        };
+        Broker::new(&source.kafka).call(3, &join, |response| response.error_code).await.expect("it joins");
+        let lock = source.application().await?.key_value("locks").lock("leader").acquire().await?;
+
+        let options = MirrorOptions { drain: ms(20_000), ..options() };
+        let began = Instant::now();
+        Box::pin(mirror::switch(&standby.client, &mut sites.weft_source(), &options)).await?;
+        assert!(began.elapsed() > ms(10_000), "publishes were rejected for longer than the lock's time to live");
+        assert!(timeout(ms(15_000), lock.lost()).await.is_err());
+        assert!(standby.client.key_value("locks").lock("leader").try_acquire().await?.is_none());
         Ok(())
     });
 }

@@ -1,8 +1,8 @@
 //! Mirrored partitions and write modes.
 
 use weft_batch::Header;
-use weft_proto::internal::v1::RestoreCommand;
-use weft_proto::v1::{MirrorBounds, MirrorStep};
+use weft_proto::internal::v1::{AwaitedEvent, AwaitedGroup, RestoreCommand};
+use weft_proto::v1::{HandledAs, MirrorBounds, MirrorStep};
 
 use super::restore::{chunk, command, run};
 use super::*;
@@ -163,4 +163,29 @@ fn a_reversal_keeps_events_and_drops_groups_and_sessions() {
     let write_mode = write_mode.map(|mode| WriteModeRecord { index: 9, ..mode });
     bench.apply(ShardEntry { write_mode, ..ShardEntry::default() });
     assert!(!bench.home().is_mirrored());
+}
+
+#[test]
+fn a_standby_continues_awaited_events_with_their_results() {
+    let step = |awaited| RestoreCommand {
+        mirror: Some(MirrorStep { epoch: 2, awaited, ..Default::default() }),
+        ..command(chunk(0, &[]))
+    };
+    let event = |offset, outcome: HandledAs, result: &'static str| {
+        let group = AwaitedGroup { group: 1, outcome: outcome.into(), result: result.into(), ..Default::default() };
+        AwaitedEvent { offset, groups: vec![group], ..Default::default() }.encode_to_vec().into()
+    };
+    let carried = step(vec![event(0, HandledAs::Acked, "paid"), event(1, HandledAs::Unspecified, "")]);
+    let write_mode = Some(WriteModeRecord { accepts_locks: true, ..Default::default() });
+    let entry = ShardEntry { restores: vec![carried.clone()], write_mode, ..ShardEntry::default() };
+    weft_fuzz::golden("shard-switch-awaited", &entry.encode_to_vec());
+
+    let mut bench = standby();
+    assert_eq!(run(&mut bench, step(vec![b"\xff"[..].into()])).map(drop), Err(ErrorCode::InvalidArgument));
+    for _ in 0..2 {
+        run(&mut bench, carried.clone()).unwrap();
+    }
+    let stored = Vec::from_iter(bench.state.export_awaited().map(|event| AwaitedEvent::decode(event).unwrap()));
+    let outcomes = Vec::from_iter(stored.iter().map(|it| (it.offset, it.groups[0].outcome(), &*it.groups[0].result)));
+    assert_eq!(outcomes, [(0, HandledAs::Acked, &b"paid"[..]), (1, HandledAs::Unspecified, b"")]);
 }

@@ -140,7 +140,10 @@ impl BackupAdmin {
         Box::pin(async move {
             self.check_admin(caller)?;
             let v1::MirrorPartitionRequest { topic, partition, chunk, step, ticks } = request;
-            let step = step.unwrap_or_default();
+            let mut step = step.unwrap_or_default();
+            if !self.supports_expiring_switches() {
+                step.awaited.clear();
+            }
             let registry = self.store.with(|registry| mirrored(registry, topic, partition, step.epoch).is_ok()).await?;
             let topic = mirrored(&registry, topic, partition, step.epoch)?;
 
