@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
-use super::consumer::{Consumer, Delivery};
+use super::consumer::Consumer;
+use super::delivery::Delivery;
 use super::runner::{self, Batching, HandlerError, HandlerLimits};
 use super::running::CHECK_INTERVAL_MAX;
 use super::{PauseSwitch, StartAt, SubscriberBuilder, group};

@@ -11,7 +11,8 @@ use weft_proto::v1::subscribe_request::Frame;
 use weft_proto::v1::{self, AckAnswer, Event, Output, SubscribeOpen};
 
 use super::PauseSwitch;
-use super::consumer::{ConsumerShared, Delivery};
+use super::consumer::ConsumerShared;
+use super::delivery::Delivery;
 use super::group::ConsumerState;
 use crate::telemetry::Metrics;
 

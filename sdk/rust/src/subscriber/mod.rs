@@ -5,6 +5,7 @@ mod acks;
 mod consumer;
 mod consumer_builder;
 mod consumer_stream;
+mod delivery;
 pub(crate) mod fake;
 mod group;
 mod leases;
@@ -20,8 +21,9 @@ use std::time::Duration;
 
 use weft_proto::v1::{self, GroupSettings, SubscribeOpen};
 
-pub use consumer::{Consumer, Delivery, Handle};
+pub use consumer::Consumer;
 pub use consumer_builder::ConsumerBuilder;
+pub use delivery::{Delivery, Handle};
 pub use observer::{Observed, ObservedBatch, Observer};
 pub use pause::PauseSwitch;
 pub use runner::HandlerError;

@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 use tokio::task;
 use tokio::time::Instant;
 
-use super::consumer::{Consumer, Delivery, Handle, log_skipped};
+use super::consumer::{Consumer, log_skipped};
+use super::delivery::{Delivery, Handle};
 use super::group::NackKind;
 use super::prefetch::FinishedWork;
 use super::running::RunningHandlers;
