@@ -140,7 +140,10 @@ pub fn summary(
     };
     let owned = count(shards().filter(is_owned).count());
     let wanted = (view.registry.replication() as usize).min(nodes);
-    let underreplicated = count(redundancies.iter().filter(|shard| shard.effective() < wanted).count());
+    // A draining node is not among `nodes`, but a shard needs its replica until that has moved.
+    let needed = |shard: ShardId| wanted.max(view.replicas_of(shard).count().min(view.registry.replication() as usize));
+    let underreplicated =
+        count(shards().zip(&redundancies).filter(|(id, shard)| shard.effective() < needed(*id)).count());
     let voters: Vec<NodeId> = view.registry.registry_voters().collect();
     let leads = |leader: &NodeId| view.usable(*leader) && has_majority(alive(view, voters.iter().copied()));
     let leader = view.registry_leader.filter(leads);

@@ -156,6 +156,15 @@ fn only_replicas_that_could_join_a_quorum_count() {
 }
 
 #[test]
+fn a_blocked_drain_does_not_hide_a_dead_node() {
+    let mut cluster = Cluster::new(3);
+    cluster.stop(3);
+    cluster.registry.nodes[1].draining = true;
+    let status = cluster.status();
+    assert_eq!((status.healthy, status.shards_underreplicated), (false, 2), "{status:?}");
+}
+
+#[test]
 fn a_planned_move_is_not_a_problem() {
     type Change = fn(&mut Cluster);
     let cases: [Change; 6] = [
