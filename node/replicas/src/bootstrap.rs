@@ -32,6 +32,9 @@ use crate::gossip::seeds::ADDRESSES_MAX;
 
 /// How long a restarted member looks for another node of its cluster before it continues alone.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
+/// How long a node that would bootstrap alone waits to be dialled. It may have lost the disk with which it founded a cluster, whose
+/// other nodes redial its address within this time.
+const REDIAL_WAIT: Duration = Duration::from_secs(3);
 /// The pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of one probe.
@@ -276,6 +279,8 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
     }
     let mut last = 0;
     let mut since = Some(Instant::now());
+    let is_dialled_remotely = !context.links.me().peer_address.ip().is_loopback();
+    let alone_from = Instant::now() + if is_dialled_remotely { REDIAL_WAIT } else { Duration::ZERO };
     loop {
         let ProbeResults { answers, problem, .. } = probe(context).await;
         if let Some((node, cluster)) = answers.iter().find(|(_, a)| a.cluster_id != 0).map(|(n, a)| (*n, a.cluster_id))
@@ -311,7 +316,8 @@ async fn begin(context: &Arc<Context>) -> io::Result<()> {
                 "found more empty nodes than raft.bootstrap_expect; none will bootstrap the cluster"
             );
         }
-        if empty.len() == expected && empty.keys().next() == Some(&context.me) {
+        let has_waited = expected > 1 || Instant::now() >= alone_from;
+        if empty.len() == expected && empty.keys().next() == Some(&context.me) && has_waited {
             return start_bootstrap(context, empty.into_values().collect()).await;
         }
         sleep(PROBE_INTERVAL).await;
@@ -339,7 +345,7 @@ pub(super) struct ProbeResults {
     problem: Option<String>,
 }
 
-/// Queries all seeds and members for their identity and cluster.
+/// Queries all seeds, members and linked peers for their identity and cluster.
 pub(super) async fn probe(context: &Arc<Context>) -> ProbeResults {
     let mut addresses = Vec::<SocketAddr>::new();
     let mut problem = None;
@@ -351,6 +357,7 @@ pub(super) async fn probe(context: &Arc<Context>) -> ProbeResults {
     }
     let known = context.members.borrow().clone();
     let mut nodes: Vec<NodeId> = known.keys().copied().filter(|node| *node != context.me).collect();
+    nodes.extend(context.links.peers().iter().filter(|peer| !peer.edge).map(|peer| peer.id));
     // All nodes may share one list of seeds, so it may include this node.
     addresses.retain(|at| *at != context.links.me().peer_address);
     let others = addresses.len() + nodes.len();

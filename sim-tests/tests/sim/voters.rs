@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::Phase;
+use weft_sim::workload::queries::{connect, eventually};
 
-use crate::scenarios::{fault_time, longest_gap, ms, plan, run_checked, seeds, settings};
+use crate::scenarios::{fault_time, longest_gap, ms, plan, run_checked, run_scenario, seeds, settings, without_relays};
 
 /// Three nodes grow to five. Then two of the original nodes are down for a while, and later the third is killed.
 #[test]
@@ -67,9 +69,31 @@ fn node_whose_join_times_out_does_not_bootstrap_another_cluster() {
         (ms(900), Fault::Cut { nodes: [0, 1], lasts: ms(5_000) }),
         (ms(10_000), Fault::Kill { node: 0, away: ms(5_000) }),
     ];
-    let verdict = run_checked(crate::scenarios::without_relays(Plan { producers: 1, ..plan(89, ms(15_000), faults) }));
+    let verdict = run_checked(without_relays(Plan { producers: 1, ..plan(89, ms(15_000), faults) }));
     let gap = longest_gap(&verdict, fault_time(&verdict, "Kill { node: 0").expect("n1 is killed"));
     assert!(gap < ms(3_000), "n2 and n3 are not a majority of one cluster: {gap:?}");
+}
+
+/// n1 founded the cluster alone, and is still its own only seed when it loses its disk.
+#[test]
+fn founder_of_a_grown_cluster_rejoins_with_an_empty_disk() {
+    let faults = vec![
+        (ms(0), Fault::Join { node: 1 }),
+        (ms(0), Fault::Join { node: 2 }),
+        (ms(15_000), Fault::Replace { node: 0, away: ms(5_000) }),
+    ];
+    let grown = Plan { late: 2, settings: settings(&[("node.seeds", "n1:7401")]), ..plan(91, ms(60_000), faults) };
+    run_scenario(grown, |shared| async move {
+        let founded = connect(&shared).await.cluster().status().await?;
+        shared.phase.send_replace(Phase::Storm);
+        tokio::time::sleep(ms(20_000)).await;
+
+        let founder = shared.connect_pinned(0).await.cluster();
+        let is_healthy = async || founder.status().await.ok().filter(|status| status.healthy);
+        let status = eventually("n1 is healthy", is_healthy).await;
+        assert_eq!(status.cluster_id, founded.cluster_id);
+        Ok(())
+    });
 }
 
 /// n1 and n2 restart after n3 has been replaced. They must not wait for the previous n3 to accept them.
