@@ -39,7 +39,7 @@ pub(crate) struct ConsistentCut {
     pub(crate) taken: v1::Cut,
     /// Whether all shards rejected writes before the cut.
     pub(crate) is_sealed: bool,
-    /// The pages of sealed shards, with nothing but their sessions and transactional IDs.
+    /// The pages of sealed shards, with nothing but their sessions, transactional IDs and awaited events.
     pub(crate) producers: Vec<CutPage>,
 }
 
@@ -83,9 +83,9 @@ impl ConsistentCut {
     }
 
     fn add(&mut self, page: CutPage) {
-        let CutPage { sessions, transactional_ids, .. } = page;
-        if !sessions.is_empty() || !transactional_ids.is_empty() {
-            self.producers.push(CutPage { sessions, transactional_ids, ..CutPage::default() });
+        let CutPage { sessions, transactional_ids, awaited, .. } = page;
+        if !sessions.is_empty() || !transactional_ids.is_empty() || !awaited.is_empty() {
+            self.producers.push(CutPage { sessions, transactional_ids, awaited, ..CutPage::default() });
         }
         self.partitions.extend(page.partitions.into_iter().map(|it| ((it.topic, it.partition), it)));
         self.schedules

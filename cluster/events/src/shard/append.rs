@@ -188,7 +188,8 @@ impl State {
         }
         // Outputs and dead letters belong to earlier acks, and an accepted batch has its receipt.
         if self.write_mode.mode != 0 && !append.span().is_some_and(|(producer, _)| is_shard(producer)) {
-            self.reject_from(if append.accepted { WriteMode::Sealed } else { WriteMode::ReadOnly })?;
+            let continues = append.accepted || append.verdict.is_some() && self.accepts_as_lock(append.batch.as_ref());
+            self.reject_from(if continues { WriteMode::Sealed } else { WriteMode::ReadOnly })?;
         }
         let Some(batch) = &append.batch else {
             let skipped = append.skipped.clone().expect("an append without a batch skips its events");
