@@ -18,7 +18,7 @@ const BACKED_UP: &[(&str, &str)] = &[
     ("GroupSettings", "ack_deadline_ms max_deliveries backoff_first_ms backoff_max_ms backoff_factor backoff_jitter"),
     ("GroupSettings", "max_in_flight order paused dead_letter_topic filter accept"),
     ("GroupSettings", "max_concurrent rate_limit rate_period_ms fair_header keep_results_ms"),
-    ("HandlerRecord", "service method structured"),
+    ("HandlerRecord", "service method structured skip_handshake"),
     ("ServiceRecord", "namespace name grpc_services balance idempotent_methods call_keys descriptors timeout_ms"),
     ("ServiceRecord", "oneway_methods policies retained thrift_sessions"),
     ("Policy", "method outlier_detection retry timeout_ms concurrency circuit_breaker rate_limits split header_routes"),

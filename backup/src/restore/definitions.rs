@@ -189,10 +189,11 @@ pub(crate) async fn handlers(targets: &[TopicRestore], report: &mut RestoreRepor
             }
             report.warnings.push(format!(
                 "the handler of group {} of topic {} was not restored, because its secrets are not copied; bind {} with \
-                 `weft handler bind{}`{}",
+                 `weft handler bind{}{}`{}",
                 handler.group,
                 target.full_name(),
                 weft_batch::handler_name(&redact_webhook(&handler.service), &handler.method),
+                if handler.skip_handshake { " --skip-handshake" } else { "" },
                 if handler.secret_count > 0 { " --secret-file" } else { "" },
                 if handler.structured { " and `--structured`" } else { "" },
             ));
@@ -206,7 +207,12 @@ pub(crate) async fn handlers(targets: &[TopicRestore], report: &mut RestoreRepor
 async fn bind(target: &TopicRestore, handler: v1::Handler) -> Result<Option<String>, Error> {
     let to = weft_batch::handler_name(&handler.service, &handler.method);
     let binding = Binding { structured: handler.structured, ..Binding::default() };
-    let bound = target.client.handlers().bind(&target.name, &handler.group, &to, binding).await;
+    let bound = target
+        .client
+        .handlers()
+        .skip_handshake(handler.skip_handshake)
+        .bind(&target.name, &handler.group, &to, binding)
+        .await;
     Ok(refusal(format!("handler of group {} of topic {}", handler.group, target.full_name()), bound))
 }
 

@@ -20,8 +20,11 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Bind(bind) => {
             let secrets = bind.secret_file.as_deref().map(read_secrets).transpose()?.unwrap_or_default();
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
-            let handler =
-                client.handlers().bind_signed(&bind.topic, &bind.group, &bind.handler, binding, secrets).await?;
+            let handler = client
+                .handlers()
+                .skip_handshake(bind.skip_handshake)
+                .bind_signed(&bind.topic, &bind.group, &bind.handler, binding, secrets)
+                .await?;
             let topic = &bind.topic;
             let group = &bind.group;
             let signing = match handler.secret_count {
@@ -84,7 +87,8 @@ fn state(handler: &Handler) -> &'static str {
 fn handler_json(handler: &Handler) -> Value {
     json!({
         "topic": handler.topic, "group": handler.group, "service": handler.service, "method": handler.method,
-        "structured": handler.structured, "state": state(handler), "problem": handler.problem, "since_ms": handler.since_ms,
+        "structured": handler.structured, "skip_handshake": handler.skip_handshake,
+        "state": state(handler), "problem": handler.problem, "since_ms": handler.since_ms,
         "secret_count": handler.secret_count,
     })
 }

@@ -51,6 +51,7 @@ use crate::subscriber::StartAt;
 #[derive(Clone)]
 pub struct Handlers {
     client: Client,
+    skip_handshake: bool,
 }
 
 /// Options for [`Handlers::bind`].
@@ -67,7 +68,14 @@ pub struct Binding {
 
 impl Handlers {
     pub(crate) fn new(client: Client) -> Handlers {
-        Handlers { client }
+        Handlers { client, skip_handshake: false }
+    }
+
+    /// Sets whether the webhooks that this value binds get events without the CloudEvents handshake. Only a cluster
+    /// administrator may bind such a webhook.
+    #[must_use]
+    pub fn skip_handshake(self, skip_handshake: bool) -> Handlers {
+        Handlers { skip_handshake, ..self }
     }
 
     /// Pushes a group's events to a handler, replacing any previous one.
@@ -122,6 +130,7 @@ impl Handlers {
             filter: binding.filter,
             structured: binding.structured,
             secrets,
+            skip_handshake: self.skip_handshake,
         };
         self.client
             .rpc("bind a handler", request, |channel, request| async move {

@@ -60,6 +60,9 @@ pub struct Bind {
     /// mode, with the attributes in HTTP headers.
     #[arg(long)]
     pub structured: bool,
+    /// Webhooks: send events without the CloudEvents handshake. Requires admin on the cluster.
+    #[arg(long)]
+    pub skip_handshake: bool,
     /// Webhooks and HTTP services: sign requests (Standard Webhooks) with the secret in this file, or with its two
     /// secrets during a rotation. Each line is whsec_ and 24 to 64 random bytes in Base64. Default: keep the group's
     /// secrets, if it has any.

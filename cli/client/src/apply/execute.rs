@@ -72,7 +72,11 @@ async fn send(client: &Client, plan: &Plan, command: Command) -> Result<(), Fail
             let handler = bind.handler.unwrap_or_default();
             let target = handler_name(&handler.service, handler_method(&handler));
             let binding = Binding { structured: handler.structured, ..Binding::default() };
-            client.handlers().bind(topic_name(bind.topic), &bind.group, &target, binding).await?;
+            client
+                .handlers()
+                .skip_handshake(handler.skip_handshake)
+                .bind(topic_name(bind.topic), &bind.group, &target, binding)
+                .await?;
         }
         Command::ConfigureService(configure) => {
             client.services().update(service_request(configure)).await?;

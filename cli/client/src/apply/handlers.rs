@@ -27,6 +27,7 @@ pub(super) struct HandlerEntry {
     /// The environment variable that holds the path and the query of the URL.
     path_env: String,
     structured: bool,
+    skip_handshake: bool,
 }
 
 impl Section for HandlerEntry {
@@ -37,6 +38,7 @@ impl Section for HandlerEntry {
         fields.field("query_env", &mut self.query_env, &Text);
         fields.field("path_env", &mut self.path_env, &Text);
         fields.field("structured", &mut self.structured, &Flag);
+        fields.field("skip_handshake", &mut self.skip_handshake, &Flag);
 
         for (key, variable) in [("query_env", &self.query_env), ("path_env", &self.path_env)] {
             if !variable.is_empty() && !variable.starts_with(VARIABLE_PREFIX) {
@@ -87,6 +89,7 @@ impl HandlerEntry {
             query_env: String::new(),
             path_env: if path.is_some() { variable } else { String::new() },
             structured: handler.structured,
+            skip_handshake: handler.skip_handshake,
         })
     }
 
@@ -159,6 +162,7 @@ impl Resource for HandlerEntry {
             invalid("target: use SERVICE/Handle, SERVICE/HandleBatch, thrift:NAME/handle, http:NAME/PATH or a URL")
         })?;
         let handler = handler_record(service.to_owned(), method.to_owned(), self.structured)?;
+        let handler = HandlerRecord { skip_handshake: self.skip_handshake, ..handler };
 
         let mut commands = Vec::new();
         if group.is_none() {

@@ -184,7 +184,8 @@ impl Loader<'_> {
         let mut handlers = BTreeMap::new();
         if self.reads(HANDLERS) {
             for handler in client.handlers().list(None).await? {
-                let v1::Handler { topic, group, service, method, structured, secret_count, .. } = handler;
+                let v1::Handler { topic, group, service, method, structured, secret_count, skip_handshake, .. } =
+                    handler;
                 if secret_count > 0 {
                     self.omissions.push(format!(
                         "the secrets of handler {topic}/{group} are omitted; in another cluster, set them with \
@@ -196,6 +197,7 @@ impl Loader<'_> {
                 let mut record =
                     handler_record(base, method, structured).map_err(|error| Failure::failed(error.message))?;
                 record.service = service;
+                record.skip_handshake = skip_handshake;
                 handlers.insert((topic, group), record);
             }
         }

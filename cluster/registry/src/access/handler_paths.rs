@@ -109,7 +109,8 @@ mod tests {
     fn a_bound_path_admits_only_nodes() {
         let mut view = view(Vec::new(), &[("admin", "root")]);
         let mut state = view.registry.to_proto();
-        let handler = HandlerRecord { service: "http:shop".into(), method: "jobs/refund".into(), structured: false };
+        let handler =
+            HandlerRecord { service: "http:shop".into(), method: "jobs/refund".into(), ..HandlerRecord::default() };
         state.groups.push(GroupRecord { id: 1, topic: 1, handler: Some(handler), ..GroupRecord::default() });
         view.registry = Arc::new(State::from_proto(state).expect("a good state"));
         let post = |path| CallTarget { service: "http:shop", method: "POST", path };

@@ -154,6 +154,12 @@ pub fn check_handler(handler: &HandlerRecord) -> Result<(), HandlerError> {
             false => Err(HandlerError(format!("a webhook has no method: omit {}", names::shown(&handler.method)))),
         };
     }
+    if handler.skip_handshake {
+        let service = names::shown(&handler.service);
+        return Err(HandlerError(format!(
+            "only webhooks have a handshake, and {service} is a service: omit skip_handshake"
+        )));
+    }
     if handler.structured && !is_http_service(handler) {
         let service = names::shown(&handler.service);
         return Err(HandlerError(format!(

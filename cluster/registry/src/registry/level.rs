@@ -38,6 +38,9 @@ pub(super) fn level_of(command: &Command) -> u32 {
     match command {
         Command::SetAccessMode(_) => Feature::ClusterAccessMode.level(),
         Command::CreateGroup(create) if !create.owner.is_empty() => Feature::GroupOwners.level(),
+        Command::BindHandler(bind) if bind.handler.as_ref().is_some_and(|handler| handler.skip_handshake) => {
+            Feature::ConsumerSessions.level()
+        }
         Command::BindHandler(bind) if bind.denies_local_webhook => Feature::LocalTargetRules.level(),
         Command::PutInstance(put) if put.instance.as_ref().is_some_and(|instance| instance.denies_local_address) => {
             Feature::LocalTargetRules.level()

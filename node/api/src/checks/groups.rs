@@ -34,7 +34,7 @@ pub fn check_accept(settings: Option<&v1::GroupSettings>) -> Result<(), v1::Erro
 /// `INVALID_ARGUMENT`.
 pub fn handler_record(service: String, method: String, structured: bool) -> Result<HandlerRecord, v1::Error> {
     let method = if fixed_handler_method(&service) == Some(&*method) { HANDLE.to_owned() } else { method };
-    let handler = HandlerRecord { service, method, structured };
+    let handler = HandlerRecord { service, method, structured, skip_handshake: false };
     check_handler(&handler).map_err(|message| error(ErrorCode::InvalidArgument, message))?;
     if handler.service.starts_with(names::THRIFT) && handler.method == HANDLE_BATCH {
         let message =

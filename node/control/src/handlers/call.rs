@@ -305,7 +305,11 @@ mod tests {
             topic: TopicId(1),
             first_partition: 0,
             group: GroupId(2),
-            handler: HandlerRecord { service: "shop.Billing".into(), method: method.into(), structured: false },
+            handler: HandlerRecord {
+                service: "shop.Billing".into(),
+                method: method.into(),
+                ..HandlerRecord::default()
+            },
             namespace: "default".into(),
             topic_name: "orders".into(),
             group_name: "billing".into(),

@@ -75,7 +75,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_service_is_paused_by_namespace_and_path() {
         let handler =
-            |path: &str| HandlerRecord { service: "http:shop".into(), method: path.into(), structured: false };
+            |path: &str| HandlerRecord { service: "http:shop".into(), method: path.into(), ..HandlerRecord::default() };
         let pauses = WebhookPauses::default();
         pauses.start("eu", &handler("mail"), Duration::from_secs(5), "429");
         assert!(pauses.get("eu", &handler("mail")).is_some());

@@ -170,8 +170,9 @@ impl PushTask {
             self.wait_outside_group(tokio::time::sleep_until(pause.until)).await?;
         }
         let mut warned = false;
-        while let Err(reason) =
-            self.wait_outside_group(shared.validations.validate(&spec.handler.service, shared.jitter())).await?
+        while !spec.handler.skip_handshake
+            && let Err(reason) =
+                self.wait_outside_group(shared.validations.validate(&spec.handler.service, shared.jitter())).await?
         {
             if !std::mem::replace(&mut warned, true) {
                 let PushSpec { namespace, topic_name: topic, group_name: group, .. } = &*spec;

@@ -103,7 +103,7 @@ impl World {
     }
 
     async fn bind(&self, group: &str, service: &str, method: &str) {
-        let handler = HandlerRecord { service: service.into(), method: method.into(), structured: false };
+        let handler = HandlerRecord { service: service.into(), method: method.into(), ..HandlerRecord::default() };
         let bind =
             BindHandler { topic: self.topic.0, group: group.into(), handler: Some(handler), ..BindHandler::default() };
         self.node.propose(Command::BindHandler(bind)).await;
@@ -216,6 +216,19 @@ async fn events_wait_until_webhook_is_validated() {
     world.agreed.store(true, Ordering::SeqCst);
     world.until("all is handled", async || world.acked().await == 3).await;
     assert!(world.attempts().values().all(|attempts| *attempts == [1]), "no failure is counted");
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_webhook_that_skips_its_handshake_needs_no_validation() {
+    let world = World::start(|_, events| all(Verdict::Handled, events)).await;
+    let service = "https://shop.example/events".into();
+    let handler = Some(HandlerRecord { service, method: HANDLE.into(), structured: false, skip_handshake: true });
+    let bind = BindHandler { topic: world.topic.0, group: "g".into(), handler, ..BindHandler::default() };
+    world.node.propose(Command::BindHandler(bind)).await;
+    world.store(3).await;
+    world.until("all is handled", async || world.acked().await == 3).await;
+    assert!(!world.agreed.load(Ordering::SeqCst));
     world.node.stop().await;
 }
 

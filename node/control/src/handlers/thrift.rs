@@ -87,7 +87,7 @@ mod tests {
         let event = PushEvent { offset: 7, attempt: 2, event: event.encode_to_vec().into(), ..PushEvent::default() };
         Invocation {
             namespace: "default".into(),
-            handler: HandlerRecord { service: service.into(), method: "Handle".into(), structured: false },
+            handler: HandlerRecord { service: service.into(), method: "Handle".into(), ..HandlerRecord::default() },
             request: PushRequest { topic: "orders".into(), events: vec![event], ..PushRequest::default() },
             deadline: Instant::now() + Duration::from_secs(30),
             pauses: std::sync::Arc::default(),

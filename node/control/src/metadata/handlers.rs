@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use weft_api::checks;
 use weft_api::records::handler_method;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::policy::CallTarget;
+use weft_cluster_registry::registry::check_handler;
 use weft_cluster_registry::registry::{State, Webhook, http_path, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_common::address::redact_webhook;
@@ -52,13 +54,25 @@ impl HandlerAdmin {
     ) -> BoxFuture<'a, Result<v1::Handler, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let v1::BindHandlerRequest { topic, namespace, group, service, method, start, filter, structured, secrets } =
-                request;
+            let v1::BindHandlerRequest {
+                topic,
+                namespace,
+                group,
+                service,
+                method,
+                start,
+                filter,
+                structured,
+                secrets,
+                skip_handshake,
+            } = request;
             checks::topic(&namespace, &topic)?;
             checks::name("group", &group)?;
             checks::filter(&filter)?;
             let start = checks::group_start(start)? as u32;
-            let handler = checks::handler_record(service, method, structured)?;
+            let handler = HandlerRecord { skip_handshake, ..checks::handler_record(service, method, structured)? };
+            check_handler(&handler)
+                .map_err(|wrong| weft_api::error(v1::ErrorCode::InvalidArgument, wrong.to_string()))?;
             let signing_keys = checks::signing_keys(&handler, &secrets)?;
             let record = self.topic(&namespace, &topic).await?;
             // Checked first, so that a rejected request neither creates nor changes a group.
@@ -188,6 +202,11 @@ impl HandlerAdmin {
         let view = self.store.view();
         access::check(&view, caller, Permission::Admin, Resource::Topic(&topic.namespace, &topic.name))?;
         check_may_call(&view, caller, &topic.namespace, handler)?;
+        // The handshake keeps tenants from sending requests to servers that have not asked for them.
+        if handler.skip_handshake {
+            access::check(&view, caller, Permission::Admin, Resource::Cluster)?;
+            view.registry.require(Feature::ConsumerSessions)?;
+        }
         match Webhook::read(&handler.service) {
             Ok(webhook) => local_targets::check(&self.host, &view, caller, &webhook.address).await,
             Err(_) => Ok(false),
@@ -243,6 +262,7 @@ fn public_handler(
         problem,
         since_ms,
         structured: handler.structured,
+        skip_handshake: handler.skip_handshake,
         secret_count: group.signing_keys.as_ref().map_or(0, |it| it.keys.len() as u32),
     }
 }
@@ -257,7 +277,8 @@ mod tests {
         let fake = FakeRegistry::bootstrapped();
         fake.change(|view| view.enforces_access = true);
         let is_allowed = |caller: &Caller, service: &str| {
-            let handler = HandlerRecord { service: service.into(), method: "events".into(), structured: false };
+            let handler =
+                HandlerRecord { service: service.into(), method: "events".into(), ..HandlerRecord::default() };
             check_may_call(&fake.view.borrow(), caller, "default", &handler).is_ok()
         };
         assert!(!is_allowed(&Caller::anonymous(), "http:shop"));

@@ -17,7 +17,12 @@ fn bind(group: &str, handler: Option<(&str, &str)>) -> Command {
 
 /// Returns a webhook that receives structured events.
 fn webhook() -> HandlerRecord {
-    HandlerRecord { service: "https://shop.example/events".into(), method: HANDLE.into(), structured: true }
+    HandlerRecord {
+        service: "https://shop.example/events".into(),
+        method: HANDLE.into(),
+        structured: true,
+        ..HandlerRecord::default()
+    }
 }
 
 fn rebind(handler: Option<HandlerRecord>, instead_of: Option<HandlerRecord>) -> Command {
@@ -264,7 +269,7 @@ fn the_method_of_an_http_service_is_a_path() {
         ("http://shop/events", HANDLE, None, false),
         ("shop.Billing", HANDLE_BATCH, None, true),
     ] {
-        let handler = HandlerRecord { service: service.into(), method: method.into(), structured: false };
+        let handler = HandlerRecord { service: service.into(), method: method.into(), ..HandlerRecord::default() };
         assert_eq!((http_path(&handler).as_deref(), takes_batches(&handler)), (path, batches), "{service}");
     }
 }
@@ -286,4 +291,19 @@ fn signing_keys_and_http_services_need_their_level() {
     let signing_keys = log.state.group(TopicId(1), "g").and_then(|group| group.signing_keys.clone());
     let record = GroupRecord { signing_keys, ..GroupRecord::default() };
     golden("registry-signed-and-http-handlers", &[entries.concat(), record.encode_to_vec()].concat());
+}
+
+#[test]
+fn only_a_webhook_can_skip_its_handshake() {
+    let skipping = HandlerRecord { skip_handshake: true, ..HandlerRecord::default() };
+    assert_eq!(prost::Message::encode_to_vec(&skipping), [0x20, 1], "the stored form does not change");
+    assert!(crate::registry::check_handler(&HandlerRecord { skip_handshake: true, ..webhook() }).is_ok());
+    assert!(
+        crate::registry::check_handler(&HandlerRecord {
+            service: "http:shop".into(),
+            method: "jobs".into(),
+            ..skipping
+        })
+        .is_err()
+    );
 }

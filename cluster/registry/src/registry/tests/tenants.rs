@@ -20,7 +20,7 @@ fn cluster(level: u32) -> Log {
 }
 
 fn bind(service: &str, denies_local_webhook: bool) -> Command {
-    let handler = Some(HandlerRecord { service: service.into(), method: HANDLE.into(), structured: false });
+    let handler = Some(HandlerRecord { service: service.into(), method: HANDLE.into(), ..HandlerRecord::default() });
     let group = "hook".to_owned();
     Command::BindHandler(BindHandler { topic: 1, group, handler, denies_local_webhook, ..BindHandler::default() })
 }

@@ -86,7 +86,7 @@ impl World {
 
     fn handler(&self, structured: bool) -> HandlerRecord {
         let service = format!("http://{}/events?key=1", self.address);
-        HandlerRecord { service, method: "Handle".into(), structured }
+        HandlerRecord { service, method: "Handle".into(), structured, ..HandlerRecord::default() }
     }
 
     async fn push(&self, handler: HandlerRecord) -> Result<HandleResponse, InvokeError> {
@@ -178,7 +178,7 @@ async fn a_webhook_that_is_gone_is_paused_and_keeps_its_binding_and_secrets() {
 #[tokio::test]
 async fn a_service_that_returns_410_fails_only_that_event() {
     let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
-    let handler = HandlerRecord { service: "http:shop".into(), method: "mail".into(), structured: false };
+    let handler = HandlerRecord { service: "http:shop".into(), method: "mail".into(), ..HandlerRecord::default() };
     let invocation = world.invocation(handler.clone(), Event::default());
     let failure = world.webhooks.read_response("http:shop", invocation, StatusCode::GONE.into_response()).await;
     assert!(failure.is_err_and(|failure| failure.sent));
