@@ -87,5 +87,8 @@ async fn send(client: &Client, request: Request<Body>) -> Result<Response<Body>,
     if response.status() == StatusCode::BAD_REQUEST {
         client.fail_over_on(&connection, &Error::Unreachable("a proxy rejects the connection".into()));
     }
+    if response.headers().get("weft-code").is_some_and(|code| code == "NOT_READY") {
+        client.fail_over_on(&connection, &Error::Unreachable("the node is not ready".into()));
+    }
     Ok(response)
 }
