@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::task::{self, AbortHandle, JoinSet};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use super::consumer::{Delivery, Handle};
+use super::delivery::{Delivery, Handle};
 
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The longest that a handler outlasts its timeout.
