@@ -22,12 +22,12 @@ const (
 	deliveryStale
 )
 
-// Delivery is an event given to a consumer group. Its ack deadline is extended until it is settled with Ack, Nack or
-// Park. Only the first of these calls has an effect. A later ack with outputs or a result, which would be dropped,
-// fails with [ErrInvalidArgument].
+// Delivery is an event given to a consumer group. Its ack deadline is extended until it is settled with Ack, Nack,
+// Postpone or Park. Only the first of these calls has an effect. A later ack with outputs or a result, which would be
+// dropped, fails with [ErrInvalidArgument].
 //
-// A delivery becomes stale when it no longer belongs to this consumer, as after a node's crash or the timeout. Its
-// context is then cancelled, and settling it fails with [ErrStaleDelivery].
+// A delivery becomes stale when this consumer loses it, as by a node's crash, the timeout or the job's cancellation.
+// Its context is then cancelled, and settling it fails with [ErrStaleDelivery].
 type Delivery struct {
 	Record
 	// Attempt counts the deliveries of this event, starting at 1.
@@ -91,6 +91,11 @@ func (d *Delivery) Nack(delay time.Duration, reason string) error {
 	return d.nack(&weftv1.NackFrame{DelayMs: toMillis(delay)}, reason)
 }
 
+// Postpone has the event delivered again after a delay, without using an attempt.
+func (d *Delivery) Postpone(delay time.Duration) error {
+	return d.nack(&weftv1.NackFrame{DelayMs: toMillis(delay), Postpone: true}, "")
+}
+
 // Park moves the event to the group's dead-letter topic.
 func (d *Delivery) Park(reason string) error { return d.nack(&weftv1.NackFrame{Park: true}, reason) }
 
@@ -116,7 +121,7 @@ func (d *Delivery) Confirm(ctx context.Context) error {
 	}
 }
 
-var errStale = newError(ErrStaleDelivery, RetryNever, "the delivery is stale; the event will be delivered again")
+var errStale = newError(ErrStaleDelivery, RetryNever, "the delivery is stale; unless it was cancelled, the event is delivered again")
 
 var errSettled = invalidArgument("the delivery is already settled; pass all outputs and the result to its first ack")
 
@@ -124,7 +129,9 @@ func (d *Delivery) nack(frame *weftv1.NackFrame, reason string) error {
 	frame.Reason = strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "\ufffd")
 	if d.subscription == nil {
 		delay := time.Duration(frame.DelayMs) * time.Millisecond
-		return d.fake.record(Settlement{Nacked: !frame.Park, Parked: frame.Park, Delay: delay, Reason: frame.Reason})
+		return d.fake.record(Settlement{
+			Nacked: !frame.Park && !frame.Postpone, Postponed: frame.Postpone, Parked: frame.Park, Delay: delay, Reason: frame.Reason,
+		})
 	}
 	frame.Ranges = []*weftv1.OffsetRange{d.offsetRange()}
 	return d.settle(false, func() { d.subscription.queueNack(frame) })

@@ -2,14 +2,14 @@ package weft
 
 import "time"
 
-// Settlement records how a handler has settled a delivery from [NewFakeDelivery]. At most one of Acked, Nacked and
-// Parked is set, by the first call. Read it after the handler has returned.
+// Settlement records how a handler has settled a delivery from [NewFakeDelivery]. At most one of its flags
+// is set, by the first call. Read it after the handler has returned.
 type Settlement struct {
-	Acked, Nacked, Parked bool
+	Acked, Nacked, Postponed, Parked bool
 	// Result and Outputs are those of the ack.
 	Result  []byte
 	Outputs []Output
-	// Delay is that of the nack, and Reason that of the nack or park.
+	// Delay is that of the nack or postponement, and Reason that of the nack or park.
 	Delay  time.Duration
 	Reason string
 }
@@ -25,7 +25,7 @@ func NewFakeDelivery(event Event) (*Delivery, *Settlement) {
 func (s *Settlement) record(settlement Settlement) error {
 	switch {
 	case s == nil:
-	case !s.Acked && !s.Nacked && !s.Parked:
+	case !s.Acked && !s.Nacked && !s.Postponed && !s.Parked:
 		*s = settlement
 	case len(settlement.Outputs) > 0 || len(settlement.Result) > 0:
 		return errSettled

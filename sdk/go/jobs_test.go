@@ -165,6 +165,11 @@ func TestFakeDeliveryRecordsItsFirstSettlement(t *testing.T) {
 	if err := order.Nack(time.Second, "sold out"); err != nil || !settled.Nacked || settled.Delay != time.Second || settled.Reason != "sold out" {
 		t.Errorf("got %+v, %v", settled, err)
 	}
+
+	order, settled = NewFakeDelivery(Event{})
+	if err := errors.Join(order.Postpone(time.Minute), order.Ack()); err != nil || !settled.Postponed || settled.Nacked || settled.Delay != time.Minute {
+		t.Errorf("got %+v, %v", settled, err)
+	}
 }
 
 func TestDeletionWithoutACallbackIsDeadLetteredEvenIfEmptyDataDecodes(t *testing.T) {

@@ -135,6 +135,15 @@ func (s *subscription) invalidate(matches func(*Delivery) bool) {
 	}
 }
 
+// cancelJob makes the delivery of a cancelled job stale. Its ack only frees its place in the window.
+func (s *subscription) cancelJob(at position) {
+	if delivery := s.held[at]; delivery != nil {
+		s.markStale(delivery)
+		s.dropStaleWaiting()
+		s.queueAck(delivery, nil)
+	}
+}
+
 // remove forgets a delivery that is settled or stale.
 func (s *subscription) remove(delivery *Delivery) {
 	delete(s.held, delivery.position)

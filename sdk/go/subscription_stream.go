@@ -215,6 +215,8 @@ func (s *subscription) handleResponse(response *weftv1.SubscribeResponse, now ti
 		if s.acks.outputs.handleAnswer(frame.Ack, now) || s.leaving || s.isSuspended() || len(s.acks.unsent) > 0 {
 			notify(s.wake)
 		}
+	case *weftv1.SubscribeResponse_Cancelled:
+		s.cancelJob(position{frame.Cancelled.Partition, frame.Cancelled.Offset})
 	case *weftv1.SubscribeResponse_Epoch:
 		s.beginEpoch(frame.Epoch)
 	case *weftv1.SubscribeResponse_Settings:

@@ -171,6 +171,11 @@ func WithFairHeader(name string) GroupOption {
 	return func(r *weftv1.CreateGroupRequest) { r.Settings.FairHeader = &name }
 }
 
+// WithKeepResults sets how long a [JobHandle] returns the results of acks: at most 49 days. By default none are kept.
+func WithKeepResults(duration time.Duration) GroupOption {
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.KeepResultsMs = new(toMillis(duration)) }
+}
+
 // WithFilter skips events that do not match a filter, such as "type = order.placed".
 func WithFilter(filter string) GroupOption {
 	return func(r *weftv1.CreateGroupRequest) { r.Settings.Filter = &filter }

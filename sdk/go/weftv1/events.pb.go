@@ -126,6 +126,84 @@ func (GroupOrder) EnumDescriptor() ([]byte, []int) {
 	return file_weft_v1_events_proto_rawDescGZIP(), []int{1}
 }
 
+// The states from DONE on are ends. Only a retry of a dead letter, a redelivery or a seek reopens such a job.
+type JobState int32
+
+const (
+	JobState_JOB_STATE_UNSPECIFIED JobState = 0
+	// Published with a delay, or postponed by its handler.
+	JobState_JOB_STATE_DELAYED JobState = 1
+	JobState_JOB_STATE_WAITING JobState = 2
+	// Delivered to a consumer, which may still have it in its prefetch queue.
+	JobState_JOB_STATE_RUNNING  JobState = 3
+	JobState_JOB_STATE_RETRYING JobState = 4
+	// Acked by a consumer.
+	JobState_JOB_STATE_DONE JobState = 5
+	// Dead-lettered.
+	JobState_JOB_STATE_PARKED    JobState = 6
+	JobState_JOB_STATE_CANCELLED JobState = 7
+	// Its time to live ended, or retention deleted it, before it was done.
+	JobState_JOB_STATE_EXPIRED JobState = 8
+	// Ended in another or an unknown way: it was skipped, filtered out or compacted, precedes a restore or the group's start,
+	// or 4,096 later ranges of its partition's jobs have ended without being done.
+	JobState_JOB_STATE_ENDED JobState = 9
+)
+
+// Enum value maps for JobState.
+var (
+	JobState_name = map[int32]string{
+		0: "JOB_STATE_UNSPECIFIED",
+		1: "JOB_STATE_DELAYED",
+		2: "JOB_STATE_WAITING",
+		3: "JOB_STATE_RUNNING",
+		4: "JOB_STATE_RETRYING",
+		5: "JOB_STATE_DONE",
+		6: "JOB_STATE_PARKED",
+		7: "JOB_STATE_CANCELLED",
+		8: "JOB_STATE_EXPIRED",
+		9: "JOB_STATE_ENDED",
+	}
+	JobState_value = map[string]int32{
+		"JOB_STATE_UNSPECIFIED": 0,
+		"JOB_STATE_DELAYED":     1,
+		"JOB_STATE_WAITING":     2,
+		"JOB_STATE_RUNNING":     3,
+		"JOB_STATE_RETRYING":    4,
+		"JOB_STATE_DONE":        5,
+		"JOB_STATE_PARKED":      6,
+		"JOB_STATE_CANCELLED":   7,
+		"JOB_STATE_EXPIRED":     8,
+		"JOB_STATE_ENDED":       9,
+	}
+)
+
+func (x JobState) Enum() *JobState {
+	p := new(JobState)
+	*p = x
+	return p
+}
+
+func (x JobState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (JobState) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_events_proto_enumTypes[2].Descriptor()
+}
+
+func (JobState) Type() protoreflect.EnumType {
+	return &file_weft_v1_events_proto_enumTypes[2]
+}
+
+func (x JobState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use JobState.Descriptor instead.
+func (JobState) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{2}
+}
+
 type Settlement int32
 
 const (
@@ -178,11 +256,11 @@ func (x Settlement) String() string {
 }
 
 func (Settlement) Descriptor() protoreflect.EnumDescriptor {
-	return file_weft_v1_events_proto_enumTypes[2].Descriptor()
+	return file_weft_v1_events_proto_enumTypes[3].Descriptor()
 }
 
 func (Settlement) Type() protoreflect.EnumType {
-	return &file_weft_v1_events_proto_enumTypes[2]
+	return &file_weft_v1_events_proto_enumTypes[3]
 }
 
 func (x Settlement) Number() protoreflect.EnumNumber {
@@ -191,7 +269,7 @@ func (x Settlement) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Settlement.Descriptor instead.
 func (Settlement) EnumDescriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{2}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{3}
 }
 
 // The acknowledgement level, which determines when a publish returns.
@@ -236,11 +314,11 @@ func (x Ack) String() string {
 }
 
 func (Ack) Descriptor() protoreflect.EnumDescriptor {
-	return file_weft_v1_events_proto_enumTypes[3].Descriptor()
+	return file_weft_v1_events_proto_enumTypes[4].Descriptor()
 }
 
 func (Ack) Type() protoreflect.EnumType {
-	return &file_weft_v1_events_proto_enumTypes[3]
+	return &file_weft_v1_events_proto_enumTypes[4]
 }
 
 func (x Ack) Number() protoreflect.EnumNumber {
@@ -249,7 +327,7 @@ func (x Ack) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Ack.Descriptor instead.
 func (Ack) EnumDescriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{3}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{4}
 }
 
 type HandledAs int32
@@ -295,11 +373,11 @@ func (x HandledAs) String() string {
 }
 
 func (HandledAs) Descriptor() protoreflect.EnumDescriptor {
-	return file_weft_v1_events_proto_enumTypes[4].Descriptor()
+	return file_weft_v1_events_proto_enumTypes[5].Descriptor()
 }
 
 func (HandledAs) Type() protoreflect.EnumType {
-	return &file_weft_v1_events_proto_enumTypes[4]
+	return &file_weft_v1_events_proto_enumTypes[5]
 }
 
 func (x HandledAs) Number() protoreflect.EnumNumber {
@@ -308,7 +386,7 @@ func (x HandledAs) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HandledAs.Descriptor instead.
 func (HandledAs) EnumDescriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{4}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{5}
 }
 
 // The compression of a packed batch. All records are compressed together; the rest of the batch is not compressed.
@@ -347,11 +425,11 @@ func (x Compression) String() string {
 }
 
 func (Compression) Descriptor() protoreflect.EnumDescriptor {
-	return file_weft_v1_events_proto_enumTypes[5].Descriptor()
+	return file_weft_v1_events_proto_enumTypes[6].Descriptor()
 }
 
 func (Compression) Type() protoreflect.EnumType {
-	return &file_weft_v1_events_proto_enumTypes[5]
+	return &file_weft_v1_events_proto_enumTypes[6]
 }
 
 func (x Compression) Number() protoreflect.EnumNumber {
@@ -360,7 +438,7 @@ func (x Compression) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Compression.Descriptor instead.
 func (Compression) EnumDescriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{6}
 }
 
 type StartAt int32
@@ -408,11 +486,11 @@ func (x StartAt) String() string {
 }
 
 func (StartAt) Descriptor() protoreflect.EnumDescriptor {
-	return file_weft_v1_events_proto_enumTypes[6].Descriptor()
+	return file_weft_v1_events_proto_enumTypes[7].Descriptor()
 }
 
 func (StartAt) Type() protoreflect.EnumType {
-	return &file_weft_v1_events_proto_enumTypes[6]
+	return &file_weft_v1_events_proto_enumTypes[7]
 }
 
 func (x StartAt) Number() protoreflect.EnumNumber {
@@ -421,7 +499,7 @@ func (x StartAt) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StartAt.Descriptor instead.
 func (StartAt) EnumDescriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{7}
 }
 
 // A topic, as stored in the registry (the cluster metadata store).
@@ -1867,7 +1945,10 @@ type GroupSettings struct {
 	RatePeriodMs *uint32 `protobuf:"varint,74,opt,name=rate_period_ms,json=ratePeriodMs,proto3,oneof" json:"rate_period_ms,omitempty"`
 	// The name of an event header, such as "tenant", whose values take turns. At most 256 bytes. Absent or empty delivers
 	// the oldest events first.
-	FairHeader    *string `protobuf:"bytes,75,opt,name=fair_header,json=fairHeader,proto3,oneof" json:"fair_header,omitempty"`
+	FairHeader *string `protobuf:"bytes,75,opt,name=fair_header,json=fairHeader,proto3,oneof" json:"fair_header,omitempty"`
+	// How long the results of acks are kept for DescribeJob, in milliseconds: at most 49 days. They are stored in
+	// the compacted topic "TOPIC.GROUP.results", which this setting creates. Absent or 0 keeps none.
+	KeepResultsMs *uint32 `protobuf:"varint,76,opt,name=keep_results_ms,json=keepResultsMs,proto3,oneof" json:"keep_results_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2012,6 +2093,13 @@ func (x *GroupSettings) GetFairHeader() string {
 		return *x.FairHeader
 	}
 	return ""
+}
+
+func (x *GroupSettings) GetKeepResultsMs() uint32 {
+	if x != nil && x.KeepResultsMs != nil {
+		return *x.KeepResultsMs
+	}
+	return 0
 }
 
 type CreateGroupRequest struct {
@@ -2439,6 +2527,237 @@ func (x *PendingEvent) GetLastError() string {
 	return ""
 }
 
+// Names a job, which is one event in one consumer group. Exactly one of `offset`, `ticket` and `id` must be set.
+type JobRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Group     string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	// With `offset` or `ticket`: the partition of the event's receipt.
+	Partition uint32  `protobuf:"varint,4,opt,name=partition,proto3" json:"partition,omitempty"`
+	Offset    *uint64 `protobuf:"varint,5,opt,name=offset,proto3,oneof" json:"offset,omitempty"`
+	Ticket    *uint64 `protobuf:"varint,6,opt,name=ticket,proto3,oneof" json:"ticket,omitempty"`
+	// The event's `id`. It is found while the event is delayed, within the topic's deduplication window, or in the newest
+	// 64 MiB of its partition.
+	Id string `protobuf:"bytes,7,opt,name=id,proto3" json:"id,omitempty"`
+	// The event's `source`, if it has one.
+	Source string `protobuf:"bytes,8,opt,name=source,proto3" json:"source,omitempty"`
+	// DescribeJob only: how long to wait for the job's end, in milliseconds: at most 60,000. The response then has the
+	// current state.
+	WaitMs        uint32 `protobuf:"varint,9,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobRequest) Reset() {
+	*x = JobRequest{}
+	mi := &file_weft_v1_events_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobRequest) ProtoMessage() {}
+
+func (x *JobRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobRequest.ProtoReflect.Descriptor instead.
+func (*JobRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *JobRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *JobRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *JobRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *JobRequest) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *JobRequest) GetOffset() uint64 {
+	if x != nil && x.Offset != nil {
+		return *x.Offset
+	}
+	return 0
+}
+
+func (x *JobRequest) GetTicket() uint64 {
+	if x != nil && x.Ticket != nil {
+		return *x.Ticket
+	}
+	return 0
+}
+
+func (x *JobRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *JobRequest) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *JobRequest) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+// The state of one event in one consumer group.
+type Job struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	State     JobState               `protobuf:"varint,1,opt,name=state,proto3,enum=weft.v1.JobState" json:"state,omitempty"`
+	Partition uint32                 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	// Absent until a delayed event is due.
+	Offset *uint64 `protobuf:"varint,3,opt,name=offset,proto3,oneof" json:"offset,omitempty"`
+	// Present while a delayed event has no offset.
+	Ticket *uint64 `protobuf:"varint,4,opt,name=ticket,proto3,oneof" json:"ticket,omitempty"`
+	// With RUNNING, the number of this delivery. With RETRYING, the number of failed ones.
+	Attempts uint32 `protobuf:"varint,5,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	// With DELAYED and RETRYING, the earliest time of the next delivery, as Unix time in milliseconds.
+	NextAttemptMs int64 `protobuf:"varint,6,opt,name=next_attempt_ms,json=nextAttemptMs,proto3" json:"next_attempt_ms,omitempty"`
+	// See `PendingEvent.last_error`.
+	LastError string `protobuf:"bytes,7,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	// With DONE, the result of the ack, while the group keeps it.
+	Result []byte `protobuf:"bytes,8,opt,name=result,proto3,oneof" json:"result,omitempty"`
+	// With DONE, why a result cannot be read, such as a missing permission on the results' topic.
+	ResultError   string `protobuf:"bytes,9,opt,name=result_error,json=resultError,proto3" json:"result_error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Job) Reset() {
+	*x = Job{}
+	mi := &file_weft_v1_events_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Job) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Job) ProtoMessage() {}
+
+func (x *Job) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Job.ProtoReflect.Descriptor instead.
+func (*Job) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *Job) GetState() JobState {
+	if x != nil {
+		return x.State
+	}
+	return JobState_JOB_STATE_UNSPECIFIED
+}
+
+func (x *Job) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *Job) GetOffset() uint64 {
+	if x != nil && x.Offset != nil {
+		return *x.Offset
+	}
+	return 0
+}
+
+func (x *Job) GetTicket() uint64 {
+	if x != nil && x.Ticket != nil {
+		return *x.Ticket
+	}
+	return 0
+}
+
+func (x *Job) GetAttempts() uint32 {
+	if x != nil {
+		return x.Attempts
+	}
+	return 0
+}
+
+func (x *Job) GetNextAttemptMs() int64 {
+	if x != nil {
+		return x.NextAttemptMs
+	}
+	return 0
+}
+
+func (x *Job) GetLastError() string {
+	if x != nil {
+		return x.LastError
+	}
+	return ""
+}
+
+func (x *Job) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *Job) GetResultError() string {
+	if x != nil {
+		return x.ResultError
+	}
+	return ""
+}
+
 type SettleEventsRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -2453,7 +2772,7 @@ type SettleEventsRequest struct {
 
 func (x *SettleEventsRequest) Reset() {
 	*x = SettleEventsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2784,7 @@ func (x *SettleEventsRequest) String() string {
 func (*SettleEventsRequest) ProtoMessage() {}
 
 func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2797,7 @@ func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsRequest.ProtoReflect.Descriptor instead.
 func (*SettleEventsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SettleEventsRequest) GetTopic() string {
@@ -2526,7 +2845,7 @@ type SettleEventsResponse struct {
 
 func (x *SettleEventsResponse) Reset() {
 	*x = SettleEventsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2857,7 @@ func (x *SettleEventsResponse) String() string {
 func (*SettleEventsResponse) ProtoMessage() {}
 
 func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2870,7 @@ func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsResponse.ProtoReflect.Descriptor instead.
 func (*SettleEventsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SettleEventsResponse) GetEvents() uint64 {
@@ -2580,7 +2899,7 @@ type SeekGroupRequest struct {
 
 func (x *SeekGroupRequest) Reset() {
 	*x = SeekGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2592,7 +2911,7 @@ func (x *SeekGroupRequest) String() string {
 func (*SeekGroupRequest) ProtoMessage() {}
 
 func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2605,7 +2924,7 @@ func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupRequest.ProtoReflect.Descriptor instead.
 func (*SeekGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SeekGroupRequest) GetTopic() string {
@@ -2667,7 +2986,7 @@ type SeekGroupResponse struct {
 
 func (x *SeekGroupResponse) Reset() {
 	*x = SeekGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +2998,7 @@ func (x *SeekGroupResponse) String() string {
 func (*SeekGroupResponse) ProtoMessage() {}
 
 func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +3011,7 @@ func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupResponse.ProtoReflect.Descriptor instead.
 func (*SeekGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SeekGroupResponse) GetPositions() []*GroupPosition {
@@ -2712,7 +3031,7 @@ type GroupPosition struct {
 
 func (x *GroupPosition) Reset() {
 	*x = GroupPosition{}
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2724,7 +3043,7 @@ func (x *GroupPosition) String() string {
 func (*GroupPosition) ProtoMessage() {}
 
 func (x *GroupPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2737,7 +3056,7 @@ func (x *GroupPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupPosition.ProtoReflect.Descriptor instead.
 func (*GroupPosition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GroupPosition) GetPartition() uint32 {
@@ -2771,7 +3090,7 @@ type GroupDescription struct {
 
 func (x *GroupDescription) Reset() {
 	*x = GroupDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +3102,7 @@ func (x *GroupDescription) String() string {
 func (*GroupDescription) ProtoMessage() {}
 
 func (x *GroupDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +3115,7 @@ func (x *GroupDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupDescription.ProtoReflect.Descriptor instead.
 func (*GroupDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GroupDescription) GetName() string {
@@ -2847,7 +3166,7 @@ type FailingEvent struct {
 
 func (x *FailingEvent) Reset() {
 	*x = FailingEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +3178,7 @@ func (x *FailingEvent) String() string {
 func (*FailingEvent) ProtoMessage() {}
 
 func (x *FailingEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +3191,7 @@ func (x *FailingEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailingEvent.ProtoReflect.Descriptor instead.
 func (*FailingEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FailingEvent) GetPartition() uint32 {
@@ -2915,7 +3234,7 @@ type GroupMember struct {
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +3246,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3259,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GroupMember) GetId() uint64 {
@@ -3004,7 +3323,7 @@ type GroupCursor struct {
 
 func (x *GroupCursor) Reset() {
 	*x = GroupCursor{}
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3016,7 +3335,7 @@ func (x *GroupCursor) String() string {
 func (*GroupCursor) ProtoMessage() {}
 
 func (x *GroupCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3029,7 +3348,7 @@ func (x *GroupCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupCursor.ProtoReflect.Descriptor instead.
 func (*GroupCursor) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GroupCursor) GetPartition() uint32 {
@@ -3105,7 +3424,7 @@ type AckedRange struct {
 
 func (x *AckedRange) Reset() {
 	*x = AckedRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3117,7 +3436,7 @@ func (x *AckedRange) String() string {
 func (*AckedRange) ProtoMessage() {}
 
 func (x *AckedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3130,7 +3449,7 @@ func (x *AckedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckedRange.ProtoReflect.Descriptor instead.
 func (*AckedRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AckedRange) GetFirst() uint64 {
@@ -3162,7 +3481,7 @@ type DescribeFlowRequest struct {
 
 func (x *DescribeFlowRequest) Reset() {
 	*x = DescribeFlowRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +3493,7 @@ func (x *DescribeFlowRequest) String() string {
 func (*DescribeFlowRequest) ProtoMessage() {}
 
 func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +3506,7 @@ func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowRequest.ProtoReflect.Descriptor instead.
 func (*DescribeFlowRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DescribeFlowRequest) GetTopic() string {
@@ -3227,7 +3546,7 @@ type DescribeFlowResponse struct {
 
 func (x *DescribeFlowResponse) Reset() {
 	*x = DescribeFlowResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3239,7 +3558,7 @@ func (x *DescribeFlowResponse) String() string {
 func (*DescribeFlowResponse) ProtoMessage() {}
 
 func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3252,7 +3571,7 @@ func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowResponse.ProtoReflect.Descriptor instead.
 func (*DescribeFlowResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DescribeFlowResponse) GetGroups() []*GroupFlow {
@@ -3301,7 +3620,7 @@ type GroupFlow struct {
 
 func (x *GroupFlow) Reset() {
 	*x = GroupFlow{}
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3632,7 @@ func (x *GroupFlow) String() string {
 func (*GroupFlow) ProtoMessage() {}
 
 func (x *GroupFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3645,7 @@ func (x *GroupFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupFlow.ProtoReflect.Descriptor instead.
 func (*GroupFlow) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GroupFlow) GetGroup() string {
@@ -3442,7 +3761,7 @@ type FlowPrediction struct {
 
 func (x *FlowPrediction) Reset() {
 	*x = FlowPrediction{}
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3454,7 +3773,7 @@ func (x *FlowPrediction) String() string {
 func (*FlowPrediction) ProtoMessage() {}
 
 func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3467,7 +3786,7 @@ func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowPrediction.ProtoReflect.Descriptor instead.
 func (*FlowPrediction) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FlowPrediction) GetWaitingProbability() float64 {
@@ -3525,7 +3844,7 @@ type EventsWay struct {
 
 func (x *EventsWay) Reset() {
 	*x = EventsWay{}
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3856,7 @@ func (x *EventsWay) String() string {
 func (*EventsWay) ProtoMessage() {}
 
 func (x *EventsWay) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3869,7 @@ func (x *EventsWay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsWay.ProtoReflect.Descriptor instead.
 func (*EventsWay) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *EventsWay) GetTransportMs() float64 {
@@ -3610,7 +3929,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3941,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3954,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListGroupsRequest) GetNamespace() string {
@@ -3677,7 +3996,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +4008,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +4021,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListGroupsResponse) GetGroups() []*Group {
@@ -3730,7 +4049,7 @@ type DescribeGroupRequest struct {
 
 func (x *DescribeGroupRequest) Reset() {
 	*x = DescribeGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3742,7 +4061,7 @@ func (x *DescribeGroupRequest) String() string {
 func (*DescribeGroupRequest) ProtoMessage() {}
 
 func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3755,7 +4074,7 @@ func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeGroupRequest.ProtoReflect.Descriptor instead.
 func (*DescribeGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DescribeGroupRequest) GetTopic() string {
@@ -3790,7 +4109,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3802,7 +4121,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3815,7 +4134,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DeleteGroupRequest) GetTopic() string {
@@ -3847,7 +4166,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3859,7 +4178,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3872,7 +4191,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
 }
 
 type ListTopicsRequest struct {
@@ -3889,7 +4208,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3901,7 +4220,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3914,7 +4233,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListTopicsRequest) GetNamespace() string {
@@ -3949,7 +4268,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3961,7 +4280,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3974,7 +4293,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*Topic {
@@ -4001,7 +4320,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4013,7 +4332,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4026,7 +4345,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DeleteTopicRequest) GetName() string {
@@ -4051,7 +4370,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4063,7 +4382,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4076,7 +4395,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
 }
 
 // An event, with the attributes defined by CloudEvents. A packed batch holds one encoded `Event` per record.
@@ -4118,7 +4437,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4130,7 +4449,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4143,7 +4462,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Event) GetKey() []byte {
@@ -4255,7 +4574,7 @@ type RawHeader struct {
 
 func (x *RawHeader) Reset() {
 	*x = RawHeader{}
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4586,7 @@ func (x *RawHeader) String() string {
 func (*RawHeader) ProtoMessage() {}
 
 func (x *RawHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4599,7 @@ func (x *RawHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RawHeader.ProtoReflect.Descriptor instead.
 func (*RawHeader) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RawHeader) GetName() string {
@@ -4309,7 +4628,7 @@ type StoredEvent struct {
 
 func (x *StoredEvent) Reset() {
 	*x = StoredEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4321,7 +4640,7 @@ func (x *StoredEvent) String() string {
 func (*StoredEvent) ProtoMessage() {}
 
 func (x *StoredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4334,7 +4653,7 @@ func (x *StoredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredEvent.ProtoReflect.Descriptor instead.
 func (*StoredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StoredEvent) GetPartition() uint32 {
@@ -4373,7 +4692,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4385,7 +4704,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4398,7 +4717,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Condition) GetExpected() isCondition_Expected {
@@ -4455,7 +4774,7 @@ type GetKeyRequest struct {
 
 func (x *GetKeyRequest) Reset() {
 	*x = GetKeyRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4467,7 +4786,7 @@ func (x *GetKeyRequest) String() string {
 func (*GetKeyRequest) ProtoMessage() {}
 
 func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4480,7 +4799,7 @@ func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetKeyRequest) GetTopic() string {
@@ -4527,7 +4846,7 @@ type GetKeyResponse struct {
 
 func (x *GetKeyResponse) Reset() {
 	*x = GetKeyResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4858,7 @@ func (x *GetKeyResponse) String() string {
 func (*GetKeyResponse) ProtoMessage() {}
 
 func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4871,7 @@ func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetKeyResponse) GetLatest() *StoredEvent {
@@ -4623,7 +4942,7 @@ type PublishRequest struct {
 
 func (x *PublishRequest) Reset() {
 	*x = PublishRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4635,7 +4954,7 @@ func (x *PublishRequest) String() string {
 func (*PublishRequest) ProtoMessage() {}
 
 func (x *PublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4648,7 +4967,7 @@ func (x *PublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
 func (*PublishRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PublishRequest) GetTopic() string {
@@ -4710,7 +5029,7 @@ type PublishResponse struct {
 
 func (x *PublishResponse) Reset() {
 	*x = PublishResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4722,7 +5041,7 @@ func (x *PublishResponse) String() string {
 func (*PublishResponse) ProtoMessage() {}
 
 func (x *PublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4735,7 +5054,7 @@ func (x *PublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResponse.ProtoReflect.Descriptor instead.
 func (*PublishResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PublishResponse) GetResults() []*PublishResult {
@@ -4758,7 +5077,7 @@ type PublishResult struct {
 
 func (x *PublishResult) Reset() {
 	*x = PublishResult{}
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +5089,7 @@ func (x *PublishResult) String() string {
 func (*PublishResult) ProtoMessage() {}
 
 func (x *PublishResult) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +5102,7 @@ func (x *PublishResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResult.ProtoReflect.Descriptor instead.
 func (*PublishResult) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PublishResult) GetResult() isPublishResult_Result {
@@ -4859,7 +5178,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +5190,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,7 +5203,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Receipt) GetPartition() uint32 {
@@ -4977,7 +5296,7 @@ type DuplicateEvent struct {
 
 func (x *DuplicateEvent) Reset() {
 	*x = DuplicateEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4989,7 +5308,7 @@ func (x *DuplicateEvent) String() string {
 func (*DuplicateEvent) ProtoMessage() {}
 
 func (x *DuplicateEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5002,7 +5321,7 @@ func (x *DuplicateEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DuplicateEvent.ProtoReflect.Descriptor instead.
 func (*DuplicateEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DuplicateEvent) GetIndex() uint32 {
@@ -5037,7 +5356,7 @@ type Handled struct {
 
 func (x *Handled) Reset() {
 	*x = Handled{}
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5049,7 +5368,7 @@ func (x *Handled) String() string {
 func (*Handled) ProtoMessage() {}
 
 func (x *Handled) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5062,7 +5381,7 @@ func (x *Handled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handled.ProtoReflect.Descriptor instead.
 func (*Handled) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Handled) GetEvent() uint32 {
@@ -5117,7 +5436,7 @@ type RequestEvent struct {
 
 func (x *RequestEvent) Reset() {
 	*x = RequestEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5129,7 +5448,7 @@ func (x *RequestEvent) String() string {
 func (*RequestEvent) ProtoMessage() {}
 
 func (x *RequestEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5142,7 +5461,7 @@ func (x *RequestEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestEvent.ProtoReflect.Descriptor instead.
 func (*RequestEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RequestEvent) GetTopic() string {
@@ -5197,7 +5516,7 @@ type RequestReplies struct {
 
 func (x *RequestReplies) Reset() {
 	*x = RequestReplies{}
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5209,7 +5528,7 @@ func (x *RequestReplies) String() string {
 func (*RequestReplies) ProtoMessage() {}
 
 func (x *RequestReplies) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5222,7 +5541,7 @@ func (x *RequestReplies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestReplies.ProtoReflect.Descriptor instead.
 func (*RequestReplies) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RequestReplies) GetReplies() []*Event {
@@ -5243,7 +5562,7 @@ type ReplyEvent struct {
 
 func (x *ReplyEvent) Reset() {
 	*x = ReplyEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5255,7 +5574,7 @@ func (x *ReplyEvent) String() string {
 func (*ReplyEvent) ProtoMessage() {}
 
 func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5268,7 +5587,7 @@ func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyEvent.ProtoReflect.Descriptor instead.
 func (*ReplyEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReplyEvent) GetReplyTo() string {
@@ -5293,7 +5612,7 @@ type ReplyAnswer struct {
 
 func (x *ReplyAnswer) Reset() {
 	*x = ReplyAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5305,7 +5624,7 @@ func (x *ReplyAnswer) String() string {
 func (*ReplyAnswer) ProtoMessage() {}
 
 func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5318,7 +5637,7 @@ func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyAnswer.ProtoReflect.Descriptor instead.
 func (*ReplyAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
 }
 
 type PublishStreamRequest struct {
@@ -5336,7 +5655,7 @@ type PublishStreamRequest struct {
 
 func (x *PublishStreamRequest) Reset() {
 	*x = PublishStreamRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5348,7 +5667,7 @@ func (x *PublishStreamRequest) String() string {
 func (*PublishStreamRequest) ProtoMessage() {}
 
 func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5361,7 +5680,7 @@ func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamRequest.ProtoReflect.Descriptor instead.
 func (*PublishStreamRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PublishStreamRequest) GetFrame() isPublishStreamRequest_Frame {
@@ -5469,7 +5788,7 @@ type PublishOpen struct {
 
 func (x *PublishOpen) Reset() {
 	*x = PublishOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5481,7 +5800,7 @@ func (x *PublishOpen) String() string {
 func (*PublishOpen) ProtoMessage() {}
 
 func (x *PublishOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5494,7 +5813,7 @@ func (x *PublishOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpen.ProtoReflect.Descriptor instead.
 func (*PublishOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PublishOpen) GetTopic() string {
@@ -5597,7 +5916,7 @@ type PublishBatch struct {
 
 func (x *PublishBatch) Reset() {
 	*x = PublishBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5609,7 +5928,7 @@ func (x *PublishBatch) String() string {
 func (*PublishBatch) ProtoMessage() {}
 
 func (x *PublishBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5622,7 +5941,7 @@ func (x *PublishBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatch.ProtoReflect.Descriptor instead.
 func (*PublishBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PublishBatch) GetRequestId() uint64 {
@@ -5664,7 +5983,7 @@ type PublishEvents struct {
 
 func (x *PublishEvents) Reset() {
 	*x = PublishEvents{}
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5676,7 +5995,7 @@ func (x *PublishEvents) String() string {
 func (*PublishEvents) ProtoMessage() {}
 
 func (x *PublishEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5689,7 +6008,7 @@ func (x *PublishEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishEvents.ProtoReflect.Descriptor instead.
 func (*PublishEvents) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PublishEvents) GetFirstRequestId() uint64 {
@@ -5716,7 +6035,7 @@ type PublishBatches struct {
 
 func (x *PublishBatches) Reset() {
 	*x = PublishBatches{}
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5728,7 +6047,7 @@ func (x *PublishBatches) String() string {
 func (*PublishBatches) ProtoMessage() {}
 
 func (x *PublishBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5741,7 +6060,7 @@ func (x *PublishBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatches.ProtoReflect.Descriptor instead.
 func (*PublishBatches) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PublishBatches) GetBatches() []*EventBatch {
@@ -5774,7 +6093,7 @@ type EventBatch struct {
 
 func (x *EventBatch) Reset() {
 	*x = EventBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5786,7 +6105,7 @@ func (x *EventBatch) String() string {
 func (*EventBatch) ProtoMessage() {}
 
 func (x *EventBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5799,7 +6118,7 @@ func (x *EventBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventBatch.ProtoReflect.Descriptor instead.
 func (*EventBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *EventBatch) GetRequestId() uint64 {
@@ -5849,7 +6168,7 @@ type PublishStreamResponse struct {
 
 func (x *PublishStreamResponse) Reset() {
 	*x = PublishStreamResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5861,7 +6180,7 @@ func (x *PublishStreamResponse) String() string {
 func (*PublishStreamResponse) ProtoMessage() {}
 
 func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5874,7 +6193,7 @@ func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamResponse.ProtoReflect.Descriptor instead.
 func (*PublishStreamResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PublishStreamResponse) GetAnswers() []*PublishAnswer {
@@ -5900,7 +6219,7 @@ type PublishOpened struct {
 
 func (x *PublishOpened) Reset() {
 	*x = PublishOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5912,7 +6231,7 @@ func (x *PublishOpened) String() string {
 func (*PublishOpened) ProtoMessage() {}
 
 func (x *PublishOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5925,7 +6244,7 @@ func (x *PublishOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpened.ProtoReflect.Descriptor instead.
 func (*PublishOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *PublishOpened) GetTopic() *Topic {
@@ -5952,7 +6271,7 @@ type PublishAnswer struct {
 
 func (x *PublishAnswer) Reset() {
 	*x = PublishAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5964,7 +6283,7 @@ func (x *PublishAnswer) String() string {
 func (*PublishAnswer) ProtoMessage() {}
 
 func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5977,7 +6296,7 @@ func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishAnswer.ProtoReflect.Descriptor instead.
 func (*PublishAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *PublishAnswer) GetRequestId() uint64 {
@@ -6046,7 +6365,7 @@ type RejectedEvent struct {
 
 func (x *RejectedEvent) Reset() {
 	*x = RejectedEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6058,7 +6377,7 @@ func (x *RejectedEvent) String() string {
 func (*RejectedEvent) ProtoMessage() {}
 
 func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6071,7 +6390,7 @@ func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedEvent.ProtoReflect.Descriptor instead.
 func (*RejectedEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RejectedEvent) GetIndex() uint32 {
@@ -6099,7 +6418,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6111,7 +6430,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6124,7 +6443,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *OpenProducerRequest) GetName() string {
@@ -6151,7 +6470,7 @@ type OpenProducerResponse struct {
 
 func (x *OpenProducerResponse) Reset() {
 	*x = OpenProducerResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6163,7 +6482,7 @@ func (x *OpenProducerResponse) String() string {
 func (*OpenProducerResponse) ProtoMessage() {}
 
 func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6176,7 +6495,7 @@ func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerResponse.ProtoReflect.Descriptor instead.
 func (*OpenProducerResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *OpenProducerResponse) GetProducerId() uint64 {
@@ -6225,7 +6544,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6237,7 +6556,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6250,7 +6569,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SubscribeRequest) GetFrame() isSubscribeRequest_Frame {
@@ -6446,7 +6765,7 @@ type SubscribeOpen struct {
 
 func (x *SubscribeOpen) Reset() {
 	*x = SubscribeOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6458,7 +6777,7 @@ func (x *SubscribeOpen) String() string {
 func (*SubscribeOpen) ProtoMessage() {}
 
 func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6471,7 +6790,7 @@ func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpen.ProtoReflect.Descriptor instead.
 func (*SubscribeOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SubscribeOpen) GetTopic() string {
@@ -6676,7 +6995,7 @@ type Claims struct {
 
 func (x *Claims) Reset() {
 	*x = Claims{}
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6688,7 +7007,7 @@ func (x *Claims) String() string {
 func (*Claims) ProtoMessage() {}
 
 func (x *Claims) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6701,7 +7020,7 @@ func (x *Claims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claims.ProtoReflect.Descriptor instead.
 func (*Claims) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Claims) GetConsumerId() uint64 {
@@ -6736,7 +7055,7 @@ type Watch struct {
 
 func (x *Watch) Reset() {
 	*x = Watch{}
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6748,7 +7067,7 @@ func (x *Watch) String() string {
 func (*Watch) ProtoMessage() {}
 
 func (x *Watch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6761,7 +7080,7 @@ func (x *Watch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Watch.ProtoReflect.Descriptor instead.
 func (*Watch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Watch) GetDeletionsFrom() map[uint32]uint64 {
@@ -6787,7 +7106,7 @@ type OffsetRange struct {
 
 func (x *OffsetRange) Reset() {
 	*x = OffsetRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6799,7 +7118,7 @@ func (x *OffsetRange) String() string {
 func (*OffsetRange) ProtoMessage() {}
 
 func (x *OffsetRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6812,7 +7131,7 @@ func (x *OffsetRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetRange.ProtoReflect.Descriptor instead.
 func (*OffsetRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *OffsetRange) GetPartition() uint32 {
@@ -6857,7 +7176,7 @@ type AckFrame struct {
 	Ranges    []*OffsetRange `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	// If true, the next frame is an ack with the same request_id, and both share one AckAnswer.
 	Continued bool `protobuf:"varint,3,opt,name=continued,proto3" json:"continued,omitempty"`
-	// A result for publishers that wait with HANDLED: at most 4 KiB. It applies to all events in the frame.
+	// A result for publishers that wait with HANDLED, and for DescribeJob: at most 4 KiB. It applies to all events in the frame.
 	Result        []byte `protobuf:"bytes,50,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6865,7 +7184,7 @@ type AckFrame struct {
 
 func (x *AckFrame) Reset() {
 	*x = AckFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6877,7 +7196,7 @@ func (x *AckFrame) String() string {
 func (*AckFrame) ProtoMessage() {}
 
 func (x *AckFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6890,7 +7209,7 @@ func (x *AckFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFrame.ProtoReflect.Descriptor instead.
 func (*AckFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AckFrame) GetRequestId() uint64 {
@@ -6936,7 +7255,7 @@ type AckPublishFrame struct {
 
 func (x *AckPublishFrame) Reset() {
 	*x = AckPublishFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6948,7 +7267,7 @@ func (x *AckPublishFrame) String() string {
 func (*AckPublishFrame) ProtoMessage() {}
 
 func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6961,7 +7280,7 @@ func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublishFrame.ProtoReflect.Descriptor instead.
 func (*AckPublishFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *AckPublishFrame) GetRequestId() uint64 {
@@ -6998,7 +7317,7 @@ type AckPublish struct {
 
 func (x *AckPublish) Reset() {
 	*x = AckPublish{}
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7010,7 +7329,7 @@ func (x *AckPublish) String() string {
 func (*AckPublish) ProtoMessage() {}
 
 func (x *AckPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7023,7 +7342,7 @@ func (x *AckPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublish.ProtoReflect.Descriptor instead.
 func (*AckPublish) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *AckPublish) GetRanges() []*OffsetRange {
@@ -7060,7 +7379,7 @@ type Output struct {
 
 func (x *Output) Reset() {
 	*x = Output{}
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7072,7 +7391,7 @@ func (x *Output) String() string {
 func (*Output) ProtoMessage() {}
 
 func (x *Output) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7085,7 +7404,7 @@ func (x *Output) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Output.ProtoReflect.Descriptor instead.
 func (*Output) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Output) GetTopic() string {
@@ -7121,14 +7440,16 @@ type NackFrame struct {
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Returns events that the consumer has not started to process. They are redelivered immediately and no failure is
 	// counted. Overrides `delay_ms`, `park` and `reason`.
-	Release       bool `protobuf:"varint,5,opt,name=release,proto3" json:"release,omitempty"`
+	Release bool `protobuf:"varint,5,opt,name=release,proto3" json:"release,omitempty"`
+	// Redelivers the events after `delay_ms` without counting a failure or an attempt. Overrides `park` and `reason`.
+	Postpone      bool `protobuf:"varint,6,opt,name=postpone,proto3" json:"postpone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NackFrame) Reset() {
 	*x = NackFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7140,7 +7461,7 @@ func (x *NackFrame) String() string {
 func (*NackFrame) ProtoMessage() {}
 
 func (x *NackFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7153,7 +7474,7 @@ func (x *NackFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackFrame.ProtoReflect.Descriptor instead.
 func (*NackFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *NackFrame) GetRanges() []*OffsetRange {
@@ -7191,6 +7512,13 @@ func (x *NackFrame) GetRelease() bool {
 	return false
 }
 
+func (x *NackFrame) GetPostpone() bool {
+	if x != nil {
+		return x.Postpone
+	}
+	return false
+}
+
 // Restarts the ack deadline of in-flight events.
 type ExtendFrame struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7201,7 +7529,7 @@ type ExtendFrame struct {
 
 func (x *ExtendFrame) Reset() {
 	*x = ExtendFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7213,7 +7541,7 @@ func (x *ExtendFrame) String() string {
 func (*ExtendFrame) ProtoMessage() {}
 
 func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7226,7 +7554,7 @@ func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendFrame.ProtoReflect.Descriptor instead.
 func (*ExtendFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ExtendFrame) GetRanges() []*OffsetRange {
@@ -7249,6 +7577,7 @@ type SubscribeResponse struct {
 	//	*SubscribeResponse_Events
 	//	*SubscribeResponse_Settings
 	//	*SubscribeResponse_Heartbeat
+	//	*SubscribeResponse_Cancelled
 	Frame         isSubscribeResponse_Frame `protobuf_oneof:"frame"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7256,7 +7585,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7268,7 +7597,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7281,7 +7610,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SubscribeResponse) GetFrame() isSubscribeResponse_Frame {
@@ -7372,6 +7701,15 @@ func (x *SubscribeResponse) GetHeartbeat() bool {
 	return false
 }
 
+func (x *SubscribeResponse) GetCancelled() *CancelledFrame {
+	if x != nil {
+		if x, ok := x.Frame.(*SubscribeResponse_Cancelled); ok {
+			return x.Cancelled
+		}
+	}
+	return nil
+}
+
 type isSubscribeResponse_Frame interface {
 	isSubscribeResponse_Frame()
 }
@@ -7414,6 +7752,10 @@ type SubscribeResponse_Heartbeat struct {
 	Heartbeat bool `protobuf:"varint,9,opt,name=heartbeat,proto3,oneof"`
 }
 
+type SubscribeResponse_Cancelled struct {
+	Cancelled *CancelledFrame `protobuf:"bytes,10,opt,name=cancelled,proto3,oneof"`
+}
+
 func (*SubscribeResponse_Opened) isSubscribeResponse_Frame() {}
 
 func (*SubscribeResponse_Deliveries) isSubscribeResponse_Frame() {}
@@ -7432,6 +7774,62 @@ func (*SubscribeResponse_Settings) isSubscribeResponse_Frame() {}
 
 func (*SubscribeResponse_Heartbeat) isSubscribeResponse_Frame() {}
 
+func (*SubscribeResponse_Cancelled) isSubscribeResponse_Frame() {}
+
+// A job that this consumer holds was cancelled. Stop processing it, and then ack it, which only frees its place in the
+// prefetch window.
+type CancelledFrame struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CancelledFrame) Reset() {
+	*x = CancelledFrame{}
+	mi := &file_weft_v1_events_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CancelledFrame) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CancelledFrame) ProtoMessage() {}
+
+func (x *CancelledFrame) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CancelledFrame.ProtoReflect.Descriptor instead.
+func (*CancelledFrame) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *CancelledFrame) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *CancelledFrame) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
 // The settings after a change. A new ack deadline may already apply to deliveries in flight.
 type SubscribeSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7446,7 +7844,7 @@ type SubscribeSettings struct {
 
 func (x *SubscribeSettings) Reset() {
 	*x = SubscribeSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7458,7 +7856,7 @@ func (x *SubscribeSettings) String() string {
 func (*SubscribeSettings) ProtoMessage() {}
 
 func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7471,7 +7869,7 @@ func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeSettings.ProtoReflect.Descriptor instead.
 func (*SubscribeSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SubscribeSettings) GetTopic() *Topic {
@@ -7505,7 +7903,7 @@ type ObservedFrame struct {
 
 func (x *ObservedFrame) Reset() {
 	*x = ObservedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[87]
+	mi := &file_weft_v1_events_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7517,7 +7915,7 @@ func (x *ObservedFrame) String() string {
 func (*ObservedFrame) ProtoMessage() {}
 
 func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[87]
+	mi := &file_weft_v1_events_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7530,7 +7928,7 @@ func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedFrame.ProtoReflect.Descriptor instead.
 func (*ObservedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ObservedFrame) GetEvents() []*StoredEvent {
@@ -7564,7 +7962,7 @@ type SubscribeOpened struct {
 
 func (x *SubscribeOpened) Reset() {
 	*x = SubscribeOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[88]
+	mi := &file_weft_v1_events_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7576,7 +7974,7 @@ func (x *SubscribeOpened) String() string {
 func (*SubscribeOpened) ProtoMessage() {}
 
 func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[88]
+	mi := &file_weft_v1_events_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7589,7 +7987,7 @@ func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpened.ProtoReflect.Descriptor instead.
 func (*SubscribeOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SubscribeOpened) GetTopic() *Topic {
@@ -7658,7 +8056,7 @@ type DeliveryFrame struct {
 
 func (x *DeliveryFrame) Reset() {
 	*x = DeliveryFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[89]
+	mi := &file_weft_v1_events_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7670,7 +8068,7 @@ func (x *DeliveryFrame) String() string {
 func (*DeliveryFrame) ProtoMessage() {}
 
 func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[89]
+	mi := &file_weft_v1_events_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7683,7 +8081,7 @@ func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryFrame.ProtoReflect.Descriptor instead.
 func (*DeliveryFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{89}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DeliveryFrame) GetDeliveries() []*Delivery {
@@ -7715,7 +8113,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_weft_v1_events_proto_msgTypes[90]
+	mi := &file_weft_v1_events_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7727,7 +8125,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[90]
+	mi := &file_weft_v1_events_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7740,7 +8138,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{90}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Delivery) GetPartition() uint32 {
@@ -7808,7 +8206,7 @@ type PackedFrame struct {
 
 func (x *PackedFrame) Reset() {
 	*x = PackedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[91]
+	mi := &file_weft_v1_events_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7820,7 +8218,7 @@ func (x *PackedFrame) String() string {
 func (*PackedFrame) ProtoMessage() {}
 
 func (x *PackedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[91]
+	mi := &file_weft_v1_events_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7833,7 +8231,7 @@ func (x *PackedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackedFrame.ProtoReflect.Descriptor instead.
 func (*PackedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{91}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *PackedFrame) GetPartition() uint32 {
@@ -7875,7 +8273,7 @@ type AckAnswer struct {
 
 func (x *AckAnswer) Reset() {
 	*x = AckAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[92]
+	mi := &file_weft_v1_events_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7887,7 +8285,7 @@ func (x *AckAnswer) String() string {
 func (*AckAnswer) ProtoMessage() {}
 
 func (x *AckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[92]
+	mi := &file_weft_v1_events_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7900,7 +8298,7 @@ func (x *AckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckAnswer.ProtoReflect.Descriptor instead.
 func (*AckAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{92}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *AckAnswer) GetRequestId() uint64 {
@@ -7929,7 +8327,7 @@ type AckRefusal struct {
 
 func (x *AckRefusal) Reset() {
 	*x = AckRefusal{}
-	mi := &file_weft_v1_events_proto_msgTypes[93]
+	mi := &file_weft_v1_events_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7941,7 +8339,7 @@ func (x *AckRefusal) String() string {
 func (*AckRefusal) ProtoMessage() {}
 
 func (x *AckRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[93]
+	mi := &file_weft_v1_events_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7954,7 +8352,7 @@ func (x *AckRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRefusal.ProtoReflect.Descriptor instead.
 func (*AckRefusal) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{93}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *AckRefusal) GetRange() *OffsetRange {
@@ -7987,7 +8385,7 @@ type EpochFrame struct {
 
 func (x *EpochFrame) Reset() {
 	*x = EpochFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[94]
+	mi := &file_weft_v1_events_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7999,7 +8397,7 @@ func (x *EpochFrame) String() string {
 func (*EpochFrame) ProtoMessage() {}
 
 func (x *EpochFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[94]
+	mi := &file_weft_v1_events_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8012,7 +8410,7 @@ func (x *EpochFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochFrame.ProtoReflect.Descriptor instead.
 func (*EpochFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{94}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *EpochFrame) GetPartition() uint32 {
@@ -8202,7 +8600,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\ahandler\x18F \x01(\tR\ahandler\x12\x14\n" +
 	"\x05owner\x18d \x01(\tR\x05owner\x12 \n" +
 	"\voriginal_id\x18\xd4\x02 \x01(\rR\n" +
-	"originalId\"\xa9\a\n" +
+	"originalId\"\xea\a\n" +
 	"\rGroupSettings\x12+\n" +
 	"\x0fack_deadline_ms\x18\x01 \x01(\rH\x00R\rackDeadlineMs\x88\x01\x01\x12*\n" +
 	"\x0emax_deliveries\x18\x02 \x01(\rH\x01R\rmaxDeliveries\x88\x01\x01\x12-\n" +
@@ -8223,7 +8621,8 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"rate_limit\x18I \x01(\rH\rR\trateLimit\x88\x01\x01\x12)\n" +
 	"\x0erate_period_ms\x18J \x01(\rH\x0eR\fratePeriodMs\x88\x01\x01\x12$\n" +
 	"\vfair_header\x18K \x01(\tH\x0fR\n" +
-	"fairHeader\x88\x01\x01B\x12\n" +
+	"fairHeader\x88\x01\x01\x12+\n" +
+	"\x0fkeep_results_ms\x18L \x01(\rH\x10R\rkeepResultsMs\x88\x01\x01B\x12\n" +
 	"\x10_ack_deadline_msB\x11\n" +
 	"\x0f_max_deliveriesB\x13\n" +
 	"\x11_backoff_first_msB\x11\n" +
@@ -8239,7 +8638,8 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x0f_max_concurrentB\r\n" +
 	"\v_rate_limitB\x11\n" +
 	"\x0f_rate_period_msB\x0e\n" +
-	"\f_fair_header\"\xd0\x01\n" +
+	"\f_fair_headerB\x12\n" +
+	"\x10_keep_results_ms\"\xd0\x01\n" +
 	"\x12CreateGroupRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -8276,7 +8676,34 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\battempts\x18\x06 \x01(\rR\battempts\x12&\n" +
 	"\x0fnext_attempt_ms\x18\a \x01(\x03R\rnextAttemptMs\x12\x1d\n" +
 	"\n" +
-	"last_error\x18\b \x01(\tR\tlastError\"\xc2\x01\n" +
+	"last_error\x18\b \x01(\tR\tlastError\"\x85\x02\n" +
+	"\n" +
+	"JobRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12\x1c\n" +
+	"\tpartition\x18\x04 \x01(\rR\tpartition\x12\x1b\n" +
+	"\x06offset\x18\x05 \x01(\x04H\x00R\x06offset\x88\x01\x01\x12\x1b\n" +
+	"\x06ticket\x18\x06 \x01(\x04H\x01R\x06ticket\x88\x01\x01\x12\x0e\n" +
+	"\x02id\x18\a \x01(\tR\x02id\x12\x16\n" +
+	"\x06source\x18\b \x01(\tR\x06source\x12\x17\n" +
+	"\await_ms\x18\t \x01(\rR\x06waitMsB\t\n" +
+	"\a_offsetB\t\n" +
+	"\a_ticket\"\xca\x02\n" +
+	"\x03Job\x12'\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x11.weft.v1.JobStateR\x05state\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\rR\tpartition\x12\x1b\n" +
+	"\x06offset\x18\x03 \x01(\x04H\x00R\x06offset\x88\x01\x01\x12\x1b\n" +
+	"\x06ticket\x18\x04 \x01(\x04H\x01R\x06ticket\x88\x01\x01\x12\x1a\n" +
+	"\battempts\x18\x05 \x01(\rR\battempts\x12&\n" +
+	"\x0fnext_attempt_ms\x18\x06 \x01(\x03R\rnextAttemptMs\x12\x1d\n" +
+	"\n" +
+	"last_error\x18\a \x01(\tR\tlastError\x12\x1b\n" +
+	"\x06result\x18\b \x01(\fH\x02R\x06result\x88\x01\x01\x12!\n" +
+	"\fresult_error\x18\t \x01(\tR\vresultErrorB\t\n" +
+	"\a_offsetB\t\n" +
+	"\a_ticketB\t\n" +
+	"\a_result\"\xc2\x01\n" +
 	"\x13SettleEventsRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -8654,15 +9081,16 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x06Output\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12$\n" +
-	"\x05event\x18\x03 \x01(\v2\x0e.weft.v1.EventR\x05event\"\x9a\x01\n" +
+	"\x05event\x18\x03 \x01(\v2\x0e.weft.v1.EventR\x05event\"\xb6\x01\n" +
 	"\tNackFrame\x12,\n" +
 	"\x06ranges\x18\x01 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\x12\x19\n" +
 	"\bdelay_ms\x18\x02 \x01(\rR\adelayMs\x12\x12\n" +
 	"\x04park\x18\x03 \x01(\bR\x04park\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x18\n" +
-	"\arelease\x18\x05 \x01(\bR\arelease\";\n" +
+	"\arelease\x18\x05 \x01(\bR\arelease\x12\x1a\n" +
+	"\bpostpone\x18\x06 \x01(\bR\bpostpone\";\n" +
 	"\vExtendFrame\x12,\n" +
-	"\x06ranges\x18\x01 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\"\xaf\x03\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\"\xe8\x03\n" +
 	"\x11SubscribeResponse\x122\n" +
 	"\x06opened\x18\x01 \x01(\v2\x18.weft.v1.SubscribeOpenedH\x00R\x06opened\x128\n" +
 	"\n" +
@@ -8674,8 +9102,13 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x03end\x18\x06 \x01(\bH\x00R\x03end\x120\n" +
 	"\x06events\x18\a \x01(\v2\x16.weft.v1.ObservedFrameH\x00R\x06events\x128\n" +
 	"\bsettings\x18\b \x01(\v2\x1a.weft.v1.SubscribeSettingsH\x00R\bsettings\x12\x1e\n" +
-	"\theartbeat\x18\t \x01(\bH\x00R\theartbeatB\a\n" +
-	"\x05frame\"|\n" +
+	"\theartbeat\x18\t \x01(\bH\x00R\theartbeat\x127\n" +
+	"\tcancelled\x18\n" +
+	" \x01(\v2\x17.weft.v1.CancelledFrameH\x00R\tcancelledB\a\n" +
+	"\x05frame\"F\n" +
+	"\x0eCancelledFrame\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"|\n" +
 	"\x11SubscribeSettings\x12$\n" +
 	"\x05topic\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\x05topic\x12$\n" +
 	"\x05group\x18\x02 \x01(\v2\x0e.weft.v1.GroupR\x05group\x12\x1b\n" +
@@ -8734,7 +9167,18 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"GroupOrder\x12\x1b\n" +
 	"\x17GROUP_ORDER_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11GROUP_ORDER_KEYED\x10\x01\x12\x14\n" +
-	"\x10GROUP_ORDER_NONE\x10\x02*\xa3\x01\n" +
+	"\x10GROUP_ORDER_NONE\x10\x02*\xf1\x01\n" +
+	"\bJobState\x12\x19\n" +
+	"\x15JOB_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11JOB_STATE_DELAYED\x10\x01\x12\x15\n" +
+	"\x11JOB_STATE_WAITING\x10\x02\x12\x15\n" +
+	"\x11JOB_STATE_RUNNING\x10\x03\x12\x16\n" +
+	"\x12JOB_STATE_RETRYING\x10\x04\x12\x12\n" +
+	"\x0eJOB_STATE_DONE\x10\x05\x12\x14\n" +
+	"\x10JOB_STATE_PARKED\x10\x06\x12\x17\n" +
+	"\x13JOB_STATE_CANCELLED\x10\a\x12\x15\n" +
+	"\x11JOB_STATE_EXPIRED\x10\b\x12\x13\n" +
+	"\x0fJOB_STATE_ENDED\x10\t*\xa3\x01\n" +
 	"\n" +
 	"Settlement\x12\x1a\n" +
 	"\x16SETTLEMENT_UNSPECIFIED\x10\x00\x12\x13\n" +
@@ -8764,7 +9208,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\fSTART_AT_NOW\x10\x02\x12\x13\n" +
 	"\x0fSTART_AT_OFFSET\x10\x03\x12\x11\n" +
 	"\rSTART_AT_LAST\x10\x04\x12\x11\n" +
-	"\rSTART_AT_TIME\x10\x052\x8d\t\n" +
+	"\rSTART_AT_TIME\x10\x052\xef\t\n" +
 	"\x06Topics\x12:\n" +
 	"\vCreateTopic\x12\x1b.weft.v1.CreateTopicRequest\x1a\x0e.weft.v1.Topic\x12I\n" +
 	"\rDescribeTopic\x12\x1d.weft.v1.DescribeTopicRequest\x1a\x19.weft.v1.TopicDescription\x12E\n" +
@@ -8782,7 +9226,9 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\vDeleteGroup\x12\x1b.weft.v1.DeleteGroupRequest\x1a\x1c.weft.v1.DeleteGroupResponse\x12@\n" +
 	"\x0eConfigureGroup\x12\x1e.weft.v1.ConfigureGroupRequest\x1a\x0e.weft.v1.Group\x12Z\n" +
 	"\x11ListPendingEvents\x12!.weft.v1.ListPendingEventsRequest\x1a\".weft.v1.ListPendingEventsResponse\x12K\n" +
-	"\fSettleEvents\x12\x1c.weft.v1.SettleEventsRequest\x1a\x1d.weft.v1.SettleEventsResponse\x12B\n" +
+	"\fSettleEvents\x12\x1c.weft.v1.SettleEventsRequest\x1a\x1d.weft.v1.SettleEventsResponse\x120\n" +
+	"\vDescribeJob\x12\x13.weft.v1.JobRequest\x1a\f.weft.v1.Job\x12.\n" +
+	"\tCancelJob\x12\x13.weft.v1.JobRequest\x1a\f.weft.v1.Job\x12B\n" +
 	"\tSeekGroup\x12\x19.weft.v1.SeekGroupRequest\x1a\x1a.weft.v1.SeekGroupResponse\x12K\n" +
 	"\fDescribeFlow\x12\x1c.weft.v1.DescribeFlowRequest\x1a\x1d.weft.v1.DescribeFlowResponse2\xd9\x03\n" +
 	"\x06Events\x12<\n" +
@@ -8807,287 +9253,297 @@ func file_weft_v1_events_proto_rawDescGZIP() []byte {
 	return file_weft_v1_events_proto_rawDescData
 }
 
-var file_weft_v1_events_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
+var file_weft_v1_events_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 106)
 var file_weft_v1_events_proto_goTypes = []any{
 	(Partitioner)(0),                  // 0: weft.v1.Partitioner
 	(GroupOrder)(0),                   // 1: weft.v1.GroupOrder
-	(Settlement)(0),                   // 2: weft.v1.Settlement
-	(Ack)(0),                          // 3: weft.v1.Ack
-	(HandledAs)(0),                    // 4: weft.v1.HandledAs
-	(Compression)(0),                  // 5: weft.v1.Compression
-	(StartAt)(0),                      // 6: weft.v1.StartAt
-	(*Topic)(nil),                     // 7: weft.v1.Topic
-	(*Retention)(nil),                 // 8: weft.v1.Retention
-	(*CreateTopicRequest)(nil),        // 9: weft.v1.CreateTopicRequest
-	(*ConfigureTopicRequest)(nil),     // 10: weft.v1.ConfigureTopicRequest
-	(*TruncateTopicRequest)(nil),      // 11: weft.v1.TruncateTopicRequest
-	(*TruncateTopicResponse)(nil),     // 12: weft.v1.TruncateTopicResponse
-	(*TruncatedPartition)(nil),        // 13: weft.v1.TruncatedPartition
-	(*AcceptLossRequest)(nil),         // 14: weft.v1.AcceptLossRequest
-	(*AcceptLossResponse)(nil),        // 15: weft.v1.AcceptLossResponse
-	(*DescribeTopicRequest)(nil),      // 16: weft.v1.DescribeTopicRequest
-	(*TopicDescription)(nil),          // 17: weft.v1.TopicDescription
-	(*Observer)(nil),                  // 18: weft.v1.Observer
-	(*PartitionDescription)(nil),      // 19: weft.v1.PartitionDescription
-	(*PendingOutputs)(nil),            // 20: weft.v1.PendingOutputs
-	(*OffsetGap)(nil),                 // 21: weft.v1.OffsetGap
-	(*Group)(nil),                     // 22: weft.v1.Group
-	(*GroupSettings)(nil),             // 23: weft.v1.GroupSettings
-	(*CreateGroupRequest)(nil),        // 24: weft.v1.CreateGroupRequest
-	(*ConfigureGroupRequest)(nil),     // 25: weft.v1.ConfigureGroupRequest
-	(*ListPendingEventsRequest)(nil),  // 26: weft.v1.ListPendingEventsRequest
-	(*ListPendingEventsResponse)(nil), // 27: weft.v1.ListPendingEventsResponse
-	(*PendingEvent)(nil),              // 28: weft.v1.PendingEvent
-	(*SettleEventsRequest)(nil),       // 29: weft.v1.SettleEventsRequest
-	(*SettleEventsResponse)(nil),      // 30: weft.v1.SettleEventsResponse
-	(*SeekGroupRequest)(nil),          // 31: weft.v1.SeekGroupRequest
-	(*SeekGroupResponse)(nil),         // 32: weft.v1.SeekGroupResponse
-	(*GroupPosition)(nil),             // 33: weft.v1.GroupPosition
-	(*GroupDescription)(nil),          // 34: weft.v1.GroupDescription
-	(*FailingEvent)(nil),              // 35: weft.v1.FailingEvent
-	(*GroupMember)(nil),               // 36: weft.v1.GroupMember
-	(*GroupCursor)(nil),               // 37: weft.v1.GroupCursor
-	(*AckedRange)(nil),                // 38: weft.v1.AckedRange
-	(*DescribeFlowRequest)(nil),       // 39: weft.v1.DescribeFlowRequest
-	(*DescribeFlowResponse)(nil),      // 40: weft.v1.DescribeFlowResponse
-	(*GroupFlow)(nil),                 // 41: weft.v1.GroupFlow
-	(*FlowPrediction)(nil),            // 42: weft.v1.FlowPrediction
-	(*EventsWay)(nil),                 // 43: weft.v1.EventsWay
-	(*ListGroupsRequest)(nil),         // 44: weft.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),        // 45: weft.v1.ListGroupsResponse
-	(*DescribeGroupRequest)(nil),      // 46: weft.v1.DescribeGroupRequest
-	(*DeleteGroupRequest)(nil),        // 47: weft.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),       // 48: weft.v1.DeleteGroupResponse
-	(*ListTopicsRequest)(nil),         // 49: weft.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),        // 50: weft.v1.ListTopicsResponse
-	(*DeleteTopicRequest)(nil),        // 51: weft.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),       // 52: weft.v1.DeleteTopicResponse
-	(*Event)(nil),                     // 53: weft.v1.Event
-	(*RawHeader)(nil),                 // 54: weft.v1.RawHeader
-	(*StoredEvent)(nil),               // 55: weft.v1.StoredEvent
-	(*Condition)(nil),                 // 56: weft.v1.Condition
-	(*GetKeyRequest)(nil),             // 57: weft.v1.GetKeyRequest
-	(*GetKeyResponse)(nil),            // 58: weft.v1.GetKeyResponse
-	(*PublishRequest)(nil),            // 59: weft.v1.PublishRequest
-	(*PublishResponse)(nil),           // 60: weft.v1.PublishResponse
-	(*PublishResult)(nil),             // 61: weft.v1.PublishResult
-	(*Receipt)(nil),                   // 62: weft.v1.Receipt
-	(*DuplicateEvent)(nil),            // 63: weft.v1.DuplicateEvent
-	(*Handled)(nil),                   // 64: weft.v1.Handled
-	(*RequestEvent)(nil),              // 65: weft.v1.RequestEvent
-	(*RequestReplies)(nil),            // 66: weft.v1.RequestReplies
-	(*ReplyEvent)(nil),                // 67: weft.v1.ReplyEvent
-	(*ReplyAnswer)(nil),               // 68: weft.v1.ReplyAnswer
-	(*PublishStreamRequest)(nil),      // 69: weft.v1.PublishStreamRequest
-	(*PublishOpen)(nil),               // 70: weft.v1.PublishOpen
-	(*PublishBatch)(nil),              // 71: weft.v1.PublishBatch
-	(*PublishEvents)(nil),             // 72: weft.v1.PublishEvents
-	(*PublishBatches)(nil),            // 73: weft.v1.PublishBatches
-	(*EventBatch)(nil),                // 74: weft.v1.EventBatch
-	(*PublishStreamResponse)(nil),     // 75: weft.v1.PublishStreamResponse
-	(*PublishOpened)(nil),             // 76: weft.v1.PublishOpened
-	(*PublishAnswer)(nil),             // 77: weft.v1.PublishAnswer
-	(*RejectedEvent)(nil),             // 78: weft.v1.RejectedEvent
-	(*OpenProducerRequest)(nil),       // 79: weft.v1.OpenProducerRequest
-	(*OpenProducerResponse)(nil),      // 80: weft.v1.OpenProducerResponse
-	(*SubscribeRequest)(nil),          // 81: weft.v1.SubscribeRequest
-	(*SubscribeOpen)(nil),             // 82: weft.v1.SubscribeOpen
-	(*Claims)(nil),                    // 83: weft.v1.Claims
-	(*Watch)(nil),                     // 84: weft.v1.Watch
-	(*OffsetRange)(nil),               // 85: weft.v1.OffsetRange
-	(*AckFrame)(nil),                  // 86: weft.v1.AckFrame
-	(*AckPublishFrame)(nil),           // 87: weft.v1.AckPublishFrame
-	(*AckPublish)(nil),                // 88: weft.v1.AckPublish
-	(*Output)(nil),                    // 89: weft.v1.Output
-	(*NackFrame)(nil),                 // 90: weft.v1.NackFrame
-	(*ExtendFrame)(nil),               // 91: weft.v1.ExtendFrame
-	(*SubscribeResponse)(nil),         // 92: weft.v1.SubscribeResponse
-	(*SubscribeSettings)(nil),         // 93: weft.v1.SubscribeSettings
-	(*ObservedFrame)(nil),             // 94: weft.v1.ObservedFrame
-	(*SubscribeOpened)(nil),           // 95: weft.v1.SubscribeOpened
-	(*DeliveryFrame)(nil),             // 96: weft.v1.DeliveryFrame
-	(*Delivery)(nil),                  // 97: weft.v1.Delivery
-	(*PackedFrame)(nil),               // 98: weft.v1.PackedFrame
-	(*AckAnswer)(nil),                 // 99: weft.v1.AckAnswer
-	(*AckRefusal)(nil),                // 100: weft.v1.AckRefusal
-	(*EpochFrame)(nil),                // 101: weft.v1.EpochFrame
-	nil,                               // 102: weft.v1.Topic.KafkaSettingsEntry
-	nil,                               // 103: weft.v1.CreateTopicRequest.KafkaSettingsEntry
-	nil,                               // 104: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
-	nil,                               // 105: weft.v1.Event.HeadersEntry
-	nil,                               // 106: weft.v1.GetKeyResponse.EndOffsetsEntry
-	nil,                               // 107: weft.v1.SubscribeOpen.OffsetsEntry
-	nil,                               // 108: weft.v1.Watch.DeletionsFromEntry
-	nil,                               // 109: weft.v1.SubscribeOpened.OffsetsEntry
-	(*Error)(nil),                     // 110: weft.v1.Error
+	(JobState)(0),                     // 2: weft.v1.JobState
+	(Settlement)(0),                   // 3: weft.v1.Settlement
+	(Ack)(0),                          // 4: weft.v1.Ack
+	(HandledAs)(0),                    // 5: weft.v1.HandledAs
+	(Compression)(0),                  // 6: weft.v1.Compression
+	(StartAt)(0),                      // 7: weft.v1.StartAt
+	(*Topic)(nil),                     // 8: weft.v1.Topic
+	(*Retention)(nil),                 // 9: weft.v1.Retention
+	(*CreateTopicRequest)(nil),        // 10: weft.v1.CreateTopicRequest
+	(*ConfigureTopicRequest)(nil),     // 11: weft.v1.ConfigureTopicRequest
+	(*TruncateTopicRequest)(nil),      // 12: weft.v1.TruncateTopicRequest
+	(*TruncateTopicResponse)(nil),     // 13: weft.v1.TruncateTopicResponse
+	(*TruncatedPartition)(nil),        // 14: weft.v1.TruncatedPartition
+	(*AcceptLossRequest)(nil),         // 15: weft.v1.AcceptLossRequest
+	(*AcceptLossResponse)(nil),        // 16: weft.v1.AcceptLossResponse
+	(*DescribeTopicRequest)(nil),      // 17: weft.v1.DescribeTopicRequest
+	(*TopicDescription)(nil),          // 18: weft.v1.TopicDescription
+	(*Observer)(nil),                  // 19: weft.v1.Observer
+	(*PartitionDescription)(nil),      // 20: weft.v1.PartitionDescription
+	(*PendingOutputs)(nil),            // 21: weft.v1.PendingOutputs
+	(*OffsetGap)(nil),                 // 22: weft.v1.OffsetGap
+	(*Group)(nil),                     // 23: weft.v1.Group
+	(*GroupSettings)(nil),             // 24: weft.v1.GroupSettings
+	(*CreateGroupRequest)(nil),        // 25: weft.v1.CreateGroupRequest
+	(*ConfigureGroupRequest)(nil),     // 26: weft.v1.ConfigureGroupRequest
+	(*ListPendingEventsRequest)(nil),  // 27: weft.v1.ListPendingEventsRequest
+	(*ListPendingEventsResponse)(nil), // 28: weft.v1.ListPendingEventsResponse
+	(*PendingEvent)(nil),              // 29: weft.v1.PendingEvent
+	(*JobRequest)(nil),                // 30: weft.v1.JobRequest
+	(*Job)(nil),                       // 31: weft.v1.Job
+	(*SettleEventsRequest)(nil),       // 32: weft.v1.SettleEventsRequest
+	(*SettleEventsResponse)(nil),      // 33: weft.v1.SettleEventsResponse
+	(*SeekGroupRequest)(nil),          // 34: weft.v1.SeekGroupRequest
+	(*SeekGroupResponse)(nil),         // 35: weft.v1.SeekGroupResponse
+	(*GroupPosition)(nil),             // 36: weft.v1.GroupPosition
+	(*GroupDescription)(nil),          // 37: weft.v1.GroupDescription
+	(*FailingEvent)(nil),              // 38: weft.v1.FailingEvent
+	(*GroupMember)(nil),               // 39: weft.v1.GroupMember
+	(*GroupCursor)(nil),               // 40: weft.v1.GroupCursor
+	(*AckedRange)(nil),                // 41: weft.v1.AckedRange
+	(*DescribeFlowRequest)(nil),       // 42: weft.v1.DescribeFlowRequest
+	(*DescribeFlowResponse)(nil),      // 43: weft.v1.DescribeFlowResponse
+	(*GroupFlow)(nil),                 // 44: weft.v1.GroupFlow
+	(*FlowPrediction)(nil),            // 45: weft.v1.FlowPrediction
+	(*EventsWay)(nil),                 // 46: weft.v1.EventsWay
+	(*ListGroupsRequest)(nil),         // 47: weft.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),        // 48: weft.v1.ListGroupsResponse
+	(*DescribeGroupRequest)(nil),      // 49: weft.v1.DescribeGroupRequest
+	(*DeleteGroupRequest)(nil),        // 50: weft.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),       // 51: weft.v1.DeleteGroupResponse
+	(*ListTopicsRequest)(nil),         // 52: weft.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),        // 53: weft.v1.ListTopicsResponse
+	(*DeleteTopicRequest)(nil),        // 54: weft.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),       // 55: weft.v1.DeleteTopicResponse
+	(*Event)(nil),                     // 56: weft.v1.Event
+	(*RawHeader)(nil),                 // 57: weft.v1.RawHeader
+	(*StoredEvent)(nil),               // 58: weft.v1.StoredEvent
+	(*Condition)(nil),                 // 59: weft.v1.Condition
+	(*GetKeyRequest)(nil),             // 60: weft.v1.GetKeyRequest
+	(*GetKeyResponse)(nil),            // 61: weft.v1.GetKeyResponse
+	(*PublishRequest)(nil),            // 62: weft.v1.PublishRequest
+	(*PublishResponse)(nil),           // 63: weft.v1.PublishResponse
+	(*PublishResult)(nil),             // 64: weft.v1.PublishResult
+	(*Receipt)(nil),                   // 65: weft.v1.Receipt
+	(*DuplicateEvent)(nil),            // 66: weft.v1.DuplicateEvent
+	(*Handled)(nil),                   // 67: weft.v1.Handled
+	(*RequestEvent)(nil),              // 68: weft.v1.RequestEvent
+	(*RequestReplies)(nil),            // 69: weft.v1.RequestReplies
+	(*ReplyEvent)(nil),                // 70: weft.v1.ReplyEvent
+	(*ReplyAnswer)(nil),               // 71: weft.v1.ReplyAnswer
+	(*PublishStreamRequest)(nil),      // 72: weft.v1.PublishStreamRequest
+	(*PublishOpen)(nil),               // 73: weft.v1.PublishOpen
+	(*PublishBatch)(nil),              // 74: weft.v1.PublishBatch
+	(*PublishEvents)(nil),             // 75: weft.v1.PublishEvents
+	(*PublishBatches)(nil),            // 76: weft.v1.PublishBatches
+	(*EventBatch)(nil),                // 77: weft.v1.EventBatch
+	(*PublishStreamResponse)(nil),     // 78: weft.v1.PublishStreamResponse
+	(*PublishOpened)(nil),             // 79: weft.v1.PublishOpened
+	(*PublishAnswer)(nil),             // 80: weft.v1.PublishAnswer
+	(*RejectedEvent)(nil),             // 81: weft.v1.RejectedEvent
+	(*OpenProducerRequest)(nil),       // 82: weft.v1.OpenProducerRequest
+	(*OpenProducerResponse)(nil),      // 83: weft.v1.OpenProducerResponse
+	(*SubscribeRequest)(nil),          // 84: weft.v1.SubscribeRequest
+	(*SubscribeOpen)(nil),             // 85: weft.v1.SubscribeOpen
+	(*Claims)(nil),                    // 86: weft.v1.Claims
+	(*Watch)(nil),                     // 87: weft.v1.Watch
+	(*OffsetRange)(nil),               // 88: weft.v1.OffsetRange
+	(*AckFrame)(nil),                  // 89: weft.v1.AckFrame
+	(*AckPublishFrame)(nil),           // 90: weft.v1.AckPublishFrame
+	(*AckPublish)(nil),                // 91: weft.v1.AckPublish
+	(*Output)(nil),                    // 92: weft.v1.Output
+	(*NackFrame)(nil),                 // 93: weft.v1.NackFrame
+	(*ExtendFrame)(nil),               // 94: weft.v1.ExtendFrame
+	(*SubscribeResponse)(nil),         // 95: weft.v1.SubscribeResponse
+	(*CancelledFrame)(nil),            // 96: weft.v1.CancelledFrame
+	(*SubscribeSettings)(nil),         // 97: weft.v1.SubscribeSettings
+	(*ObservedFrame)(nil),             // 98: weft.v1.ObservedFrame
+	(*SubscribeOpened)(nil),           // 99: weft.v1.SubscribeOpened
+	(*DeliveryFrame)(nil),             // 100: weft.v1.DeliveryFrame
+	(*Delivery)(nil),                  // 101: weft.v1.Delivery
+	(*PackedFrame)(nil),               // 102: weft.v1.PackedFrame
+	(*AckAnswer)(nil),                 // 103: weft.v1.AckAnswer
+	(*AckRefusal)(nil),                // 104: weft.v1.AckRefusal
+	(*EpochFrame)(nil),                // 105: weft.v1.EpochFrame
+	nil,                               // 106: weft.v1.Topic.KafkaSettingsEntry
+	nil,                               // 107: weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	nil,                               // 108: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	nil,                               // 109: weft.v1.Event.HeadersEntry
+	nil,                               // 110: weft.v1.GetKeyResponse.EndOffsetsEntry
+	nil,                               // 111: weft.v1.SubscribeOpen.OffsetsEntry
+	nil,                               // 112: weft.v1.Watch.DeletionsFromEntry
+	nil,                               // 113: weft.v1.SubscribeOpened.OffsetsEntry
+	(*Error)(nil),                     // 114: weft.v1.Error
 }
 var file_weft_v1_events_proto_depIdxs = []int32{
-	8,   // 0: weft.v1.Topic.retention:type_name -> weft.v1.Retention
+	9,   // 0: weft.v1.Topic.retention:type_name -> weft.v1.Retention
 	0,   // 1: weft.v1.Topic.partitioner:type_name -> weft.v1.Partitioner
-	102, // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
-	8,   // 3: weft.v1.CreateTopicRequest.retention:type_name -> weft.v1.Retention
+	106, // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
+	9,   // 3: weft.v1.CreateTopicRequest.retention:type_name -> weft.v1.Retention
 	0,   // 4: weft.v1.CreateTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	103, // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
-	8,   // 6: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
-	104, // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
-	6,   // 8: weft.v1.TruncateTopicRequest.before:type_name -> weft.v1.StartAt
-	13,  // 9: weft.v1.TruncateTopicResponse.partitions:type_name -> weft.v1.TruncatedPartition
-	7,   // 10: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
-	19,  // 11: weft.v1.TopicDescription.partitions:type_name -> weft.v1.PartitionDescription
-	34,  // 12: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
-	18,  // 13: weft.v1.TopicDescription.observers:type_name -> weft.v1.Observer
-	36,  // 14: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
-	20,  // 15: weft.v1.PartitionDescription.pending_outputs:type_name -> weft.v1.PendingOutputs
-	21,  // 16: weft.v1.PartitionDescription.gaps:type_name -> weft.v1.OffsetGap
-	6,   // 17: weft.v1.Group.start:type_name -> weft.v1.StartAt
-	23,  // 18: weft.v1.Group.settings:type_name -> weft.v1.GroupSettings
+	107, // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	9,   // 6: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
+	108, // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	7,   // 8: weft.v1.TruncateTopicRequest.before:type_name -> weft.v1.StartAt
+	14,  // 9: weft.v1.TruncateTopicResponse.partitions:type_name -> weft.v1.TruncatedPartition
+	8,   // 10: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
+	20,  // 11: weft.v1.TopicDescription.partitions:type_name -> weft.v1.PartitionDescription
+	37,  // 12: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
+	19,  // 13: weft.v1.TopicDescription.observers:type_name -> weft.v1.Observer
+	39,  // 14: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
+	21,  // 15: weft.v1.PartitionDescription.pending_outputs:type_name -> weft.v1.PendingOutputs
+	22,  // 16: weft.v1.PartitionDescription.gaps:type_name -> weft.v1.OffsetGap
+	7,   // 17: weft.v1.Group.start:type_name -> weft.v1.StartAt
+	24,  // 18: weft.v1.Group.settings:type_name -> weft.v1.GroupSettings
 	1,   // 19: weft.v1.GroupSettings.order:type_name -> weft.v1.GroupOrder
-	6,   // 20: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
-	23,  // 21: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	23,  // 22: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	28,  // 23: weft.v1.ListPendingEventsResponse.events:type_name -> weft.v1.PendingEvent
-	36,  // 24: weft.v1.PendingEvent.holder:type_name -> weft.v1.GroupMember
-	85,  // 25: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
-	2,   // 26: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
-	6,   // 27: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
-	33,  // 28: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
-	37,  // 29: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
-	22,  // 30: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
-	36,  // 31: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
-	35,  // 32: weft.v1.GroupDescription.failing:type_name -> weft.v1.FailingEvent
-	38,  // 33: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
-	41,  // 34: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
-	42,  // 35: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
-	43,  // 36: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
-	22,  // 37: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
-	7,   // 38: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
-	105, // 39: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
-	54,  // 40: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
-	53,  // 41: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
-	55,  // 42: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
-	106, // 43: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
-	3,   // 44: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
-	53,  // 45: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
-	56,  // 46: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
-	61,  // 47: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
-	62,  // 48: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
-	110, // 49: weft.v1.PublishResult.error:type_name -> weft.v1.Error
-	3,   // 50: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
-	64,  // 51: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
-	63,  // 52: weft.v1.Receipt.duplicates:type_name -> weft.v1.DuplicateEvent
-	62,  // 53: weft.v1.DuplicateEvent.receipt:type_name -> weft.v1.Receipt
-	4,   // 54: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
-	53,  // 55: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
-	3,   // 56: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
-	53,  // 57: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
-	53,  // 58: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
-	70,  // 59: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
-	71,  // 60: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
-	72,  // 61: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
-	73,  // 62: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
-	3,   // 63: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
-	53,  // 64: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
-	74,  // 65: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
-	53,  // 66: weft.v1.EventBatch.events:type_name -> weft.v1.Event
-	56,  // 67: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
-	77,  // 68: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
-	76,  // 69: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
-	7,   // 70: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
-	62,  // 71: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
-	110, // 72: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
-	78,  // 73: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
-	110, // 74: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
-	5,   // 75: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
-	82,  // 76: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
-	86,  // 77: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
-	90,  // 78: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
-	91,  // 79: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
-	87,  // 80: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
-	6,   // 81: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
-	107, // 82: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
-	5,   // 83: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
-	84,  // 84: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
-	83,  // 85: weft.v1.SubscribeOpen.claims:type_name -> weft.v1.Claims
-	85,  // 86: weft.v1.Claims.ranges:type_name -> weft.v1.OffsetRange
-	108, // 87: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
-	85,  // 88: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
-	88,  // 89: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
-	85,  // 90: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
-	89,  // 91: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
-	53,  // 92: weft.v1.Output.event:type_name -> weft.v1.Event
-	85,  // 93: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
-	85,  // 94: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
-	95,  // 95: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
-	96,  // 96: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
-	98,  // 97: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
-	99,  // 98: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
-	101, // 99: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
-	94,  // 100: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
-	93,  // 101: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
-	7,   // 102: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
-	22,  // 103: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
-	55,  // 104: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
-	7,   // 105: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
-	109, // 106: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
-	22,  // 107: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
-	84,  // 108: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
-	97,  // 109: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
-	100, // 110: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
-	85,  // 111: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
-	110, // 112: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
-	85,  // 113: weft.v1.EpochFrame.kept:type_name -> weft.v1.OffsetRange
-	9,   // 114: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
-	16,  // 115: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
-	49,  // 116: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
-	10,  // 117: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
-	11,  // 118: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
-	14,  // 119: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
-	51,  // 120: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
-	44,  // 121: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
-	24,  // 122: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
-	46,  // 123: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
-	47,  // 124: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
-	25,  // 125: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
-	26,  // 126: weft.v1.Topics.ListPendingEvents:input_type -> weft.v1.ListPendingEventsRequest
-	29,  // 127: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
-	31,  // 128: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
-	39,  // 129: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
-	59,  // 130: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
-	69,  // 131: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
-	79,  // 132: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
-	81,  // 133: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
-	65,  // 134: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
-	67,  // 135: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
-	57,  // 136: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
-	7,   // 137: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
-	17,  // 138: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
-	50,  // 139: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
-	7,   // 140: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
-	12,  // 141: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
-	15,  // 142: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
-	52,  // 143: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
-	45,  // 144: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
-	22,  // 145: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
-	34,  // 146: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
-	48,  // 147: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
-	22,  // 148: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
-	27,  // 149: weft.v1.Topics.ListPendingEvents:output_type -> weft.v1.ListPendingEventsResponse
-	30,  // 150: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
-	32,  // 151: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
-	40,  // 152: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
-	60,  // 153: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
-	75,  // 154: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
-	80,  // 155: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
-	92,  // 156: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
-	66,  // 157: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
-	68,  // 158: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
-	58,  // 159: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
-	137, // [137:160] is the sub-list for method output_type
-	114, // [114:137] is the sub-list for method input_type
-	114, // [114:114] is the sub-list for extension type_name
-	114, // [114:114] is the sub-list for extension extendee
-	0,   // [0:114] is the sub-list for field type_name
+	7,   // 20: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
+	24,  // 21: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
+	24,  // 22: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
+	29,  // 23: weft.v1.ListPendingEventsResponse.events:type_name -> weft.v1.PendingEvent
+	39,  // 24: weft.v1.PendingEvent.holder:type_name -> weft.v1.GroupMember
+	2,   // 25: weft.v1.Job.state:type_name -> weft.v1.JobState
+	88,  // 26: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
+	3,   // 27: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
+	7,   // 28: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
+	36,  // 29: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
+	40,  // 30: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
+	23,  // 31: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
+	39,  // 32: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
+	38,  // 33: weft.v1.GroupDescription.failing:type_name -> weft.v1.FailingEvent
+	41,  // 34: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
+	44,  // 35: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
+	45,  // 36: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
+	46,  // 37: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
+	23,  // 38: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
+	8,   // 39: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
+	109, // 40: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
+	57,  // 41: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
+	56,  // 42: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
+	58,  // 43: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
+	110, // 44: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
+	4,   // 45: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
+	56,  // 46: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
+	59,  // 47: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
+	64,  // 48: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
+	65,  // 49: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
+	114, // 50: weft.v1.PublishResult.error:type_name -> weft.v1.Error
+	4,   // 51: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
+	67,  // 52: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
+	66,  // 53: weft.v1.Receipt.duplicates:type_name -> weft.v1.DuplicateEvent
+	65,  // 54: weft.v1.DuplicateEvent.receipt:type_name -> weft.v1.Receipt
+	5,   // 55: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
+	56,  // 56: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
+	4,   // 57: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
+	56,  // 58: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
+	56,  // 59: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
+	73,  // 60: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
+	74,  // 61: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
+	75,  // 62: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
+	76,  // 63: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
+	4,   // 64: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
+	56,  // 65: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
+	77,  // 66: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
+	56,  // 67: weft.v1.EventBatch.events:type_name -> weft.v1.Event
+	59,  // 68: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
+	80,  // 69: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
+	79,  // 70: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
+	8,   // 71: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
+	65,  // 72: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
+	114, // 73: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
+	81,  // 74: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
+	114, // 75: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
+	6,   // 76: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
+	85,  // 77: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
+	89,  // 78: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
+	93,  // 79: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
+	94,  // 80: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
+	90,  // 81: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
+	7,   // 82: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
+	111, // 83: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
+	6,   // 84: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
+	87,  // 85: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
+	86,  // 86: weft.v1.SubscribeOpen.claims:type_name -> weft.v1.Claims
+	88,  // 87: weft.v1.Claims.ranges:type_name -> weft.v1.OffsetRange
+	112, // 88: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
+	88,  // 89: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
+	91,  // 90: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
+	88,  // 91: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
+	92,  // 92: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
+	56,  // 93: weft.v1.Output.event:type_name -> weft.v1.Event
+	88,  // 94: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
+	88,  // 95: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
+	99,  // 96: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
+	100, // 97: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
+	102, // 98: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
+	103, // 99: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
+	105, // 100: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
+	98,  // 101: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
+	97,  // 102: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
+	96,  // 103: weft.v1.SubscribeResponse.cancelled:type_name -> weft.v1.CancelledFrame
+	8,   // 104: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
+	23,  // 105: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
+	58,  // 106: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
+	8,   // 107: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
+	113, // 108: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
+	23,  // 109: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
+	87,  // 110: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
+	101, // 111: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
+	104, // 112: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
+	88,  // 113: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
+	114, // 114: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
+	88,  // 115: weft.v1.EpochFrame.kept:type_name -> weft.v1.OffsetRange
+	10,  // 116: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
+	17,  // 117: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
+	52,  // 118: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
+	11,  // 119: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
+	12,  // 120: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
+	15,  // 121: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
+	54,  // 122: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
+	47,  // 123: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
+	25,  // 124: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
+	49,  // 125: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
+	50,  // 126: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
+	26,  // 127: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
+	27,  // 128: weft.v1.Topics.ListPendingEvents:input_type -> weft.v1.ListPendingEventsRequest
+	32,  // 129: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
+	30,  // 130: weft.v1.Topics.DescribeJob:input_type -> weft.v1.JobRequest
+	30,  // 131: weft.v1.Topics.CancelJob:input_type -> weft.v1.JobRequest
+	34,  // 132: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
+	42,  // 133: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
+	62,  // 134: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
+	72,  // 135: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
+	82,  // 136: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
+	84,  // 137: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
+	68,  // 138: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
+	70,  // 139: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
+	60,  // 140: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
+	8,   // 141: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
+	18,  // 142: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
+	53,  // 143: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
+	8,   // 144: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
+	13,  // 145: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
+	16,  // 146: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
+	55,  // 147: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
+	48,  // 148: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
+	23,  // 149: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
+	37,  // 150: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
+	51,  // 151: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
+	23,  // 152: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
+	28,  // 153: weft.v1.Topics.ListPendingEvents:output_type -> weft.v1.ListPendingEventsResponse
+	33,  // 154: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
+	31,  // 155: weft.v1.Topics.DescribeJob:output_type -> weft.v1.Job
+	31,  // 156: weft.v1.Topics.CancelJob:output_type -> weft.v1.Job
+	35,  // 157: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
+	43,  // 158: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
+	63,  // 159: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
+	78,  // 160: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
+	83,  // 161: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
+	95,  // 162: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
+	69,  // 163: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
+	71,  // 164: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
+	61,  // 165: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
+	141, // [141:166] is the sub-list for method output_type
+	116, // [116:141] is the sub-list for method input_type
+	116, // [116:116] is the sub-list for extension type_name
+	116, // [116:116] is the sub-list for extension extendee
+	0,   // [0:116] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_events_proto_init() }
@@ -9102,29 +9558,31 @@ func file_weft_v1_events_proto_init() {
 	file_weft_v1_events_proto_msgTypes[4].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[12].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[16].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[24].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[34].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[47].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[49].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[22].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[23].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[26].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[36].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[49].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[51].OneofWrappers = []any{
 		(*Condition_Offset)(nil),
 		(*Condition_Absent)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[54].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[56].OneofWrappers = []any{
 		(*PublishResult_Receipt)(nil),
 		(*PublishResult_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[55].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[62].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[57].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[64].OneofWrappers = []any{
 		(*PublishStreamRequest_Open)(nil),
 		(*PublishStreamRequest_Batch)(nil),
 		(*PublishStreamRequest_Events)(nil),
 		(*PublishStreamRequest_Batches)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[70].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[72].OneofWrappers = []any{
 		(*PublishAnswer_Receipt)(nil),
 		(*PublishAnswer_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[74].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[76].OneofWrappers = []any{
 		(*SubscribeRequest_Open)(nil),
 		(*SubscribeRequest_Credit)(nil),
 		(*SubscribeRequest_Ack)(nil),
@@ -9133,8 +9591,8 @@ func file_weft_v1_events_proto_init() {
 		(*SubscribeRequest_AckPublish)(nil),
 		(*SubscribeRequest_Window)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[75].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[85].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[77].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[87].OneofWrappers = []any{
 		(*SubscribeResponse_Opened)(nil),
 		(*SubscribeResponse_Deliveries)(nil),
 		(*SubscribeResponse_Packed)(nil),
@@ -9144,14 +9602,15 @@ func file_weft_v1_events_proto_init() {
 		(*SubscribeResponse_Events)(nil),
 		(*SubscribeResponse_Settings)(nil),
 		(*SubscribeResponse_Heartbeat)(nil),
+		(*SubscribeResponse_Cancelled)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_events_proto_rawDesc), len(file_weft_v1_events_proto_rawDesc)),
-			NumEnums:      7,
-			NumMessages:   103,
+			NumEnums:      8,
+			NumMessages:   106,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

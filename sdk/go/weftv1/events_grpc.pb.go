@@ -33,6 +33,8 @@ const (
 	Topics_ConfigureGroup_FullMethodName    = "/weft.v1.Topics/ConfigureGroup"
 	Topics_ListPendingEvents_FullMethodName = "/weft.v1.Topics/ListPendingEvents"
 	Topics_SettleEvents_FullMethodName      = "/weft.v1.Topics/SettleEvents"
+	Topics_DescribeJob_FullMethodName       = "/weft.v1.Topics/DescribeJob"
+	Topics_CancelJob_FullMethodName         = "/weft.v1.Topics/CancelJob"
 	Topics_SeekGroup_FullMethodName         = "/weft.v1.Topics/SeekGroup"
 	Topics_DescribeFlow_FullMethodName      = "/weft.v1.Topics/DescribeFlow"
 )
@@ -78,6 +80,13 @@ type TopicsClient interface {
 	// Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
 	// is committed.
 	SettleEvents(ctx context.Context, in *SettleEventsRequest, opts ...grpc.CallOption) (*SettleEventsResponse, error)
+	// Returns the state of one event in a consumer group, and optionally waits for its end. Fails with NOT_FOUND if the
+	// event is unknown. Requires permission to read the topic.
+	DescribeJob(ctx context.Context, in *JobRequest, opts ...grpc.CallOption) (*Job, error)
+	// Ends a job that has not ended, and returns its state once that is committed. A waiting job never starts, and the
+	// consumer of a running one is notified. Requires permission to manage the group. A delayed event is cancelled for all
+	// groups, which also requires permission to publish.
+	CancelJob(ctx context.Context, in *JobRequest, opts ...grpc.CallOption) (*Job, error)
 	// Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
 	// and connected consumers continue from the new position. Returns when the change is committed.
 	SeekGroup(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*SeekGroupResponse, error)
@@ -234,6 +243,26 @@ func (c *topicsClient) SettleEvents(ctx context.Context, in *SettleEventsRequest
 	return out, nil
 }
 
+func (c *topicsClient) DescribeJob(ctx context.Context, in *JobRequest, opts ...grpc.CallOption) (*Job, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Job)
+	err := c.cc.Invoke(ctx, Topics_DescribeJob_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *topicsClient) CancelJob(ctx context.Context, in *JobRequest, opts ...grpc.CallOption) (*Job, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Job)
+	err := c.cc.Invoke(ctx, Topics_CancelJob_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *topicsClient) SeekGroup(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*SeekGroupResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SeekGroupResponse)
@@ -295,6 +324,13 @@ type TopicsServer interface {
 	// Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
 	// is committed.
 	SettleEvents(context.Context, *SettleEventsRequest) (*SettleEventsResponse, error)
+	// Returns the state of one event in a consumer group, and optionally waits for its end. Fails with NOT_FOUND if the
+	// event is unknown. Requires permission to read the topic.
+	DescribeJob(context.Context, *JobRequest) (*Job, error)
+	// Ends a job that has not ended, and returns its state once that is committed. A waiting job never starts, and the
+	// consumer of a running one is notified. Requires permission to manage the group. A delayed event is cancelled for all
+	// groups, which also requires permission to publish.
+	CancelJob(context.Context, *JobRequest) (*Job, error)
 	// Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
 	// and connected consumers continue from the new position. Returns when the change is committed.
 	SeekGroup(context.Context, *SeekGroupRequest) (*SeekGroupResponse, error)
@@ -352,6 +388,12 @@ func (UnimplementedTopicsServer) ListPendingEvents(context.Context, *ListPending
 }
 func (UnimplementedTopicsServer) SettleEvents(context.Context, *SettleEventsRequest) (*SettleEventsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SettleEvents not implemented")
+}
+func (UnimplementedTopicsServer) DescribeJob(context.Context, *JobRequest) (*Job, error) {
+	return nil, status.Error(codes.Unimplemented, "method DescribeJob not implemented")
+}
+func (UnimplementedTopicsServer) CancelJob(context.Context, *JobRequest) (*Job, error) {
+	return nil, status.Error(codes.Unimplemented, "method CancelJob not implemented")
 }
 func (UnimplementedTopicsServer) SeekGroup(context.Context, *SeekGroupRequest) (*SeekGroupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SeekGroup not implemented")
@@ -632,6 +674,42 @@ func _Topics_SettleEvents_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Topics_DescribeJob_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).DescribeJob(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_DescribeJob_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).DescribeJob(ctx, req.(*JobRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_CancelJob_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).CancelJob(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_CancelJob_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).CancelJob(ctx, req.(*JobRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Topics_SeekGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SeekGroupRequest)
 	if err := dec(in); err != nil {
@@ -730,6 +808,14 @@ var Topics_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SettleEvents",
 			Handler:    _Topics_SettleEvents_Handler,
+		},
+		{
+			MethodName: "DescribeJob",
+			Handler:    _Topics_DescribeJob_Handler,
+		},
+		{
+			MethodName: "CancelJob",
+			Handler:    _Topics_CancelJob_Handler,
 		},
 		{
 			MethodName: "SeekGroup",

@@ -14,7 +14,7 @@ import grpc
 from wire import Json, decode, emit, encode, format_error, format_event, format_position, format_result, parse_event
 
 import weft
-from weft.v1 import calls_pb2
+from weft.v1 import calls_pb2, events_pb2
 
 
 def present(command: Json, *names: str) -> Json:
@@ -46,6 +46,10 @@ def ack_again(delivery: weft.Delivery, output: weft.Output) -> Json:
 def format_call(call: calls_pb2.QueuedCall) -> Json:
     state = calls_pb2.CallState.Name(call.state).removeprefix("CALL_STATE_")
     return {"call_id": call.id, "state": state, "data": encode(call.response.body)}
+
+
+def format_job(job: events_pb2.Job) -> Json:
+    return {"state": events_pb2.JobState.Name(job.state).removeprefix("JOB_STATE_"), "result": encode(job.result)}
 
 
 class Driver:
@@ -126,7 +130,7 @@ class Driver:
         return {"ids": [event.id for event in page.events], "next_page_token": page.next_page_token}
 
     async def create_group(self, command: Json) -> None:
-        options = present(command, "max_deliveries")
+        options = {**present(command, "max_deliveries"), **seconds(command, keep_results="keep_results_ms")}
         if command.get("ack_deadline_ms"):
             options["ack_deadline"] = command["ack_deadline_ms"] / 1000
         await self.client(command).create_group(command["topic"], command["group"], **options)
@@ -134,6 +138,24 @@ class Driver:
     async def describe_group(self, command: Json) -> Json:
         description = await self.client(command).describe_group(command["topic"], command["group"])
         return {"ack_deadline_ms": description.group.ack_deadline_ms}
+
+    def job(self, command: Json) -> weft.JobHandle:
+        client = self.client(command)
+        if event := command.get("event"):
+            return client.job_with_id(command["topic"], command["group"], event["id"], **present(event, "source"))
+        receipt = weft.Receipt(
+            command["partition"], command.get("offset"), command.get("ticket"), False, "committed", ()
+        )
+        return client.job(command["topic"], command["group"], receipt)
+
+    async def describe_job(self, command: Json) -> Json:
+        return format_job(await self.job(command).describe())
+
+    async def wait_job(self, command: Json) -> Json:
+        return format_job(await self.job(command).wait(command["wait_ms"] / 1000))
+
+    async def cancel_job(self, command: Json) -> Json:
+        return format_job(await self.job(command).cancel())
 
     async def publish(self, command: Json) -> Json:
         client = self.client(command)
@@ -172,6 +194,8 @@ class Driver:
                     emit({"id": command["id"], "cancelled": format_position(delivery)})
                     raise
             fail_if_requested(delivery)
+            if "postpone-ms" in headers:
+                delivery.postpone(int(headers["postpone-ms"]) / 1000)
             if "weft-reply-to" in headers:
                 await client.reply(delivery, delivery.data)
             if topic := headers.get("output-topic"):

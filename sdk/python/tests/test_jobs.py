@@ -17,7 +17,7 @@ from weft._delivery import describe_failure
 from weft._prefetch import TURN_S, Prefetch
 from weft.blocking._subscribers import _HandlerThreads
 from weft.testing import FakeDelivery
-from weft.v1.events_pb2 import DeliveryFrame
+from weft.v1.events_pb2 import JOB_STATE_DONE, JOB_STATE_WAITING, DeliveryFrame
 from weft.v1.schedules_pb2 import TICKET_STATE_CANCELLED, TICKET_STATE_WAITING
 
 
@@ -68,6 +68,10 @@ async def test_a_fake_delivery_records_its_first_settlement():
     retried = FakeDelivery(attempt=2)
     retried.as_blocking().nack(1.5, "sold out")
     assert (retried.outcome, retried.delay, retried.reason, retried.attempt) == ("nacked", 1.5, "sold out", 2)
+
+    early = FakeDelivery()
+    early.as_blocking().postpone(60)
+    assert (early.outcome, early.delay) == ("postponed", 60)
 
 
 def test_a_deletion_without_a_callback_is_dead_lettered_even_if_empty_data_decodes():
@@ -189,6 +193,17 @@ def test_a_groups_limits_are_set_and_one_that_differs_is_reported(blocking_clien
 
 def test_a_topic_is_created_with_acked_retention(blocking_client: weft.blocking.Client) -> None:
     assert blocking_client.create_topic("queue", retention_acked=True).retention.acked
+
+
+def test_a_blocking_client_follows_a_job(blocking_client: weft.blocking.Client) -> None:
+    blocking_client.create_topic("reports", partitions=1)
+    blocking_client.create_group("reports", "work", keep_results=60)
+    job = blocking_client.job("reports", "work", blocking_client.publish("reports", "", id="report-7"))
+    assert job.wait(0.05).state == JOB_STATE_WAITING
+    with blocking_client.consume("reports", "work") as consumer:
+        consumer.receive(60).ack("12 pages")
+    assert job.wait().result == b"12 pages"
+    assert blocking_client.job_with_id("reports", "work", "report-7").cancel().state == JOB_STATE_DONE
 
 
 def test_a_groups_backoff_is_set_and_changed(blocking_client):

@@ -7,9 +7,10 @@ import { promisify } from "node:util";
 
 import * as grpc from "@grpc/grpc-js";
 import { connect, fromStatus, jsonSerializer } from "weft-mesh-sdk";
-import type { Client, ConnectionState, Consumer, Delivery, SlotEpoch } from "weft-mesh-sdk";
+import type { Client, ConnectionState, Consumer, Delivery, JobHandle, SlotEpoch } from "weft-mesh-sdk";
 
-import { bytes, callJson, type Command, dataOf, errorJson, eventJson, optionsOf, receiptJson } from "./messages.js";
+import { bytes, callJson, dataOf, errorJson, eventJson, jobJson, optionsOf, receiptJson } from "./messages.js";
+import type { Command } from "./messages.js";
 
 const clients = new Map<string, Client>();
 const stateChanges = new Map<string, ConnectionState[]>();
@@ -93,6 +94,7 @@ async function consume(client: Client, command: Command, signal: AbortSignal): P
             }
         }
         failIfRequested(delivery);
+        if (headers["postpone-ms"]) delivery.postpone(Number(headers["postpone-ms"]));
         if (headers["weft-reply-to"]) await delivery.reply(delivery.data);
         const topic = headers["output-topic"];
         if (topic) {
@@ -149,6 +151,12 @@ function call(client: Client, { service, key, data, idempotency_key: idempotency
     });
 }
 
+function jobOf(client: Client, { topic, group, event, partition = 0, offset, ticket }: Command): JobHandle {
+    if (event?.id) return client.groups.jobWithId(topic, group, event.id, event.source);
+    const toBigInt = (value: number | undefined) => (value === undefined ? undefined : BigInt(value));
+    return client.groups.job(topic, group, { partition, offset: toBigInt(offset), ticket: toBigInt(ticket) });
+}
+
 async function execute(command: Command, signal: AbortSignal): Promise<object | void> {
     const { id, op, topic, group, timeout_ms: timeoutMs } = command;
     if (op === "connect") return connectClient(command);
@@ -188,8 +196,15 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         }
         case "create_group": {
             const settings = { ackDeadlineMs: command.ack_deadline_ms, maxDeliveries: command.max_deliveries };
-            return void (await client.groups.create(topic, group, settings));
+            const keepResultsMs = command.keep_results_ms;
+            return void (await client.groups.create(topic, group, { ...settings, keepResultsMs }));
         }
+        case "describe_job":
+            return jobJson(await jobOf(client, command).describe());
+        case "wait_job":
+            return jobJson(await jobOf(client, command).wait({ timeoutMs: command.wait_ms }));
+        case "cancel_job":
+            return jobJson(await jobOf(client, command).cancel());
         case "describe_group":
             return { ack_deadline_ms: (await client.groups.describe(topic, group)).group?.ackDeadlineMs };
         case "publish": {

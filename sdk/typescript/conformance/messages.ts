@@ -1,7 +1,7 @@
 // The JSON forms of the conformance suite's commands, events and results.
 
-import { CallState, jsonSerializer, serialize, StoredEvent, WeftError } from "weft-mesh-sdk";
-import type { EventOptions, Payload, QueuedCall, Receipt, WeftEvent } from "weft-mesh-sdk";
+import { CallState, JobState, jsonSerializer, serialize, StoredEvent, WeftError } from "weft-mesh-sdk";
+import type { EventOptions, Job, Payload, QueuedCall, Receipt, WeftEvent } from "weft-mesh-sdk";
 
 export interface EventJson {
     key?: string;
@@ -70,6 +70,8 @@ export interface Command {
     address?: string;
     partition?: number;
     offset?: number;
+    ticket?: number;
+    keep_results_ms?: number;
     ttl_ms?: number;
     try?: boolean;
     idempotency_key?: string;
@@ -133,6 +135,10 @@ export function receiptJson({ partition, offset, ticket, duplicate, handled }: R
 
 export function callJson({ id, state, response }: QueuedCall): object {
     return { call_id: id, state: CallState[state], data: Buffer.from(response?.body ?? []).toString("base64") };
+}
+
+export function jobJson({ state, result }: Job): object {
+    return { state: JobState[state], result: Buffer.from(result ?? []).toString("base64") };
 }
 
 export function errorJson(error: unknown): object {

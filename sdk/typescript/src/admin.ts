@@ -4,9 +4,11 @@ import type { Connection } from "./connection/connection.js";
 import { type CallOptions, unary } from "./connection/requests.js";
 import { checkInteger, choose, type ErrorCode, invalidArgument, WeftError } from "./errors.js";
 import * as pb from "./generated/weft/v1/events_pb.js";
+import { JobHandle } from "./jobs.js";
+import type { Receipt } from "./producer/types.js";
 
 const PARTITIONERS = { weft: pb.Partitioner.WEFT, murmur2: pb.Partitioner.MURMUR2 };
-const LIMITS = ["maxConcurrent", "rateLimit", "ratePeriodMs", "fairHeader"] as const;
+const LIMITS = ["maxConcurrent", "rateLimit", "ratePeriodMs", "fairHeader", "keepResultsMs"] as const;
 
 /** Options of {@link TopicAdmin.create}. */
 export interface TopicOptions extends CallOptions {
@@ -161,6 +163,22 @@ export class GroupAdmin {
     async delete(topic: string, group: string, options: CallOptions = {}): Promise<void> {
         const request = { topic, group, namespace: this.connection.settings.namespace };
         await unary(this.connection, pb.Topics.method.deleteGroup, request, options);
+    }
+
+    /** Names the job of a published event in a group. */
+    job(topic: string, group: string, receipt: Pick<Receipt, "partition" | "offset" | "ticket">): JobHandle {
+        const { partition, offset, ticket } = receipt;
+        if (typeof (offset ?? ticket) !== "bigint") {
+            throw invalidArgument("the receipt has neither an offset nor a ticket as a bigint, so it names no job");
+        }
+        const { namespace } = this.connection.settings;
+        return new JobHandle(this.connection, { topic, group, namespace, partition, offset, ticket });
+    }
+
+    /** Names a job by its event's `id` and `source`. Only delayed and recent events are found in this way. */
+    jobWithId(topic: string, group: string, id: string, source = ""): JobHandle {
+        const { namespace } = this.connection.settings;
+        return new JobHandle(this.connection, { topic, group, namespace, id, source });
     }
 
     /** Reports each declared limit that an existing group lacks. */

@@ -21,14 +21,14 @@ export interface FakeDeliveryOptions extends EventOptions {
 /** How a handler has settled a {@link FakeDelivery}. */
 export interface Settlement {
     /** Undefined until the handler itself settles the delivery. */
-    outcome?: "acked" | "nacked" | "parked";
+    outcome?: "acked" | "nacked" | "postponed" | "parked";
     /** The result of the ack. */
     result?: Uint8Array;
     /** The events that the ack publishes. */
     outputs: StoredEvent[];
     /** The events passed to `reply`. */
     replies: WeftEvent[];
-    /** The delay of the nack, in milliseconds. */
+    /** The delay of the nack or postponement, in milliseconds. */
     delayMs?: number;
     /** The reason of the nack or park. */
     reason?: string;
@@ -55,8 +55,9 @@ export function fakeDelivery(data: Payload = "", options: FakeDeliveryOptions = 
         warnOfUnknown: (kind, given) => reportUnknownOptions(kind, given, (text) => log(defaultLogger, "warn", text)),
         ack,
         ackConfirmed: async (delivery, content) => ack(delivery, content),
-        nack: (_, { delayMs, park, reason }) => {
-            Object.assign(fake, { state: "settled", outcome: park ? "parked" : "nacked", delayMs, reason });
+        nack: (_, { delayMs, park, postpone, reason }) => {
+            const outcome = postpone ? "postponed" : park ? "parked" : "nacked";
+            Object.assign(fake, { state: "settled", outcome, delayMs, reason });
         },
         reply: async (_, reply, attributes = {}) => {
             fake.replies.push(decodeEvent(encodeEvent(reply, attributes, 0), new WeftEvent()));

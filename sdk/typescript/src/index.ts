@@ -19,13 +19,21 @@ export type { CancelDelayedOptions, ListDelayedOptions } from "./delayed.js";
 export { type ErrorCode, type ErrorDetails, fromStatus, type Retry, WeftError } from "./errors.js";
 export { type Bytes, type EventOptions, type RawHeader, StoredEvent, WeftEvent } from "./event.js";
 export { type CallResponse, CallState, type QueuedCall } from "./generated/weft/v1/calls_pb.js";
-export type { Group, GroupDescription, Topic, TopicDescription } from "./generated/weft/v1/events_pb.js";
+export {
+    type Group,
+    type GroupDescription,
+    type Job,
+    JobState,
+    type Topic,
+    type TopicDescription,
+} from "./generated/weft/v1/events_pb.js";
 export {
     type DelayedEvent,
     type ListDelayedEventsResponse,
     type Ticket,
     TicketState,
 } from "./generated/weft/v1/schedules_pb.js";
+export { JobHandle } from "./jobs.js";
 export { type KeyValueEntry, KeyValueStore, type PutOptions, type WatchOptions } from "./key-value.js";
 export type { CloseOptions } from "./lifecycle.js";
 export { Lock, type LockOptions } from "./lock.js";

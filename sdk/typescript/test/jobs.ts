@@ -45,6 +45,10 @@ test("a fake delivery records its first settlement", async () => {
     const empty = fakeDelivery();
     empty.park("no item");
     assert.deepEqual([empty.outcome, empty.reason], ["parked", "no item"]);
+
+    const early = fakeDelivery();
+    early.postpone(60_000);
+    assert.deepEqual([early.outcome, early.delayMs], ["postponed", 60_000]);
 });
 
 test("a deletion without a callback is dead-lettered, even if empty data decodes", () => {

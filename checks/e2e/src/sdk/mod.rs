@@ -7,6 +7,7 @@ mod dead_letters;
 mod driver;
 mod failover;
 mod features;
+mod job_states;
 mod jobs;
 mod key_value;
 mod locks;
@@ -57,6 +58,7 @@ enum Part {
     Producers,
     Consumers,
     Jobs,
+    JobStates,
     Outputs,
     Topics,
     KeyValue,
@@ -254,6 +256,11 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
         suite.each("updated", report, jobs::updated_group).await;
         suite.each("priorities", report, jobs::priorities).await;
         suite.each("delayed-ids", report, jobs::delayed_ids).await;
+    }
+    if args.runs(Part::JobStates) {
+        suite.each("job-result", report, job_states::result).await;
+        suite.each("cancelled", report, job_states::cancellation).await;
+        suite.each("postponed", report, job_states::postponement).await;
     }
     if args.runs(Part::Outputs) {
         suite.each("outputs", report, outputs::exactly_once).await;

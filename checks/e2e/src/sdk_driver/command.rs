@@ -29,6 +29,8 @@ pub(super) struct Command {
     pub(super) partitions: u32,
     pub(super) partition: Option<u32>,
     pub(super) offset: Option<u64>,
+    pub(super) ticket: Option<u64>,
+    pub(super) keep_results_ms: Option<u32>,
     pub(super) compacted: bool,
     pub(super) event_bytes_max: u32,
     pub(super) dedup_window_ms: Option<u32>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-use weft_sdk::{Ack, Client, CreateTopicRequest, GroupSettings, KeyValue, Partitioner, Retention, StartAt};
+use weft_sdk::{Ack, Client, CreateTopicRequest, GroupSettings, KeyValue, Partitioner, Receipt, Retention, StartAt};
 
 use super::command::Command;
 use super::events::{decode, encode, event_json, receipt_json};
@@ -52,14 +52,16 @@ pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Resul
             return Ok(json!({ "ids": ids, "next_page_token": page.next_page_token }));
         }
         "create_group" => {
-            let Command { ack_deadline_ms, max_deliveries, .. } = command;
-            let settings = GroupSettings { ack_deadline_ms, max_deliveries, ..GroupSettings::default() };
+            let Command { ack_deadline_ms, max_deliveries, keep_results_ms, .. } = command;
+            let settings =
+                GroupSettings { ack_deadline_ms, max_deliveries, keep_results_ms, ..GroupSettings::default() };
             client.groups().create(topic, &command.group, StartAt::Earliest, settings).await?;
         }
         "describe_group" => {
             let group = client.groups().describe(topic, &command.group).await?.group;
             return Ok(json!({ "ack_deadline_ms": group.map(|group| group.ack_deadline_ms) }));
         }
+        "describe_job" | "wait_job" | "cancel_job" => return job(client, command).await,
         "send_unread" => {
             let producer = client.producer(topic).open().await?;
             for input in command.events {
@@ -87,6 +89,24 @@ pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Resul
         other => bail!("unknown operation {other}"),
     }
     Ok(json!({}))
+}
+
+async fn job(client: Client, command: Command) -> Result<Value> {
+    let Command { topic, group, partition, offset, ticket, .. } = command;
+    let event = command.event.into_event()?;
+    let handle = match partition {
+        Some(partition) => {
+            client.groups().job(&topic, &group, &Receipt { partition, offset, ticket, ..Receipt::default() })
+        }
+        None => client.groups().job_with_id(&topic, &group, &event.source, &event.id),
+    };
+    let job = match command.op.as_str() {
+        "describe_job" => handle.describe().await?,
+        "wait_job" => handle.wait(Duration::from_millis(command.wait_ms)).await?,
+        _ => handle.cancel().await?,
+    };
+    let state = job.state().as_str_name().trim_start_matches("JOB_STATE_");
+    Ok(json!({ "state": state, "result": encode(&job.result.unwrap_or_default()) }))
 }
 
 /// Submits the events after those of the `previous` command, and then drops `submitted`.

@@ -124,6 +124,9 @@ func (d *driver) handle(ctx context.Context, client *weft.Client, cmd *command, 
 	if mustFail(delivery) {
 		panic(fmt.Sprintf("attempt %d fails", delivery.Attempt))
 	}
+	if delayMs, _ := strconv.ParseInt(delivery.Headers["postpone-ms"], 10, 64); delayMs > 0 {
+		return delivery.Postpone(millis(delayMs))
+	}
 	if delivery.ExpectsReply() {
 		if err := client.Reply(ctx, delivery.Event, weft.Event{Data: delivery.Data}); err != nil {
 			return err

@@ -65,6 +65,8 @@ type command struct {
 
 	Partition      int
 	Offset         *uint64
+	Ticket         *uint64
+	KeepResultsMs  int64 `json:"keep_results_ms"`
 	TTLMs          int64 `json:"ttl_ms"`
 	Try            bool
 	IdempotencyKey string `json:"idempotency_key"`

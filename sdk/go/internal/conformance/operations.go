@@ -6,8 +6,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 
 	"weft.local/weft"
+	"weft.local/weft/weftv1"
 )
 
 func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *command) (object, error) {
@@ -49,11 +51,20 @@ func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *comma
 		if cmd.AckDeadlineMs != 0 {
 			options = append(options, weft.WithAckDeadline(millis(cmd.AckDeadlineMs)))
 		}
+		if cmd.KeepResultsMs != 0 {
+			options = append(options, weft.WithKeepResults(millis(cmd.KeepResultsMs)))
+		}
 		_, err := client.CreateGroup(ctx, cmd.Topic, cmd.Group, options...)
 		return nil, err
 	case "describe_group":
 		description, err := client.DescribeGroup(ctx, cmd.Topic, cmd.Group)
 		return object{"ack_deadline_ms": description.GetGroup().GetAckDeadlineMs()}, err
+	case "describe_job":
+		return jobObject(jobOf(client, cmd).Describe(ctx))
+	case "wait_job":
+		return jobObject(jobOf(client, cmd).Wait(ctx, millis(cmd.WaitMs)))
+	case "cancel_job":
+		return jobObject(jobOf(client, cmd).Cancel(ctx))
 	case "publish":
 		return publish(ctx, named, cmd), nil
 	case "send_unread":
@@ -75,6 +86,20 @@ func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *comma
 		return call(ctx, client, cmd)
 	}
 	return nil, fmt.Errorf("unknown operation %q", cmd.Op)
+}
+
+func jobOf(client *weft.Client, cmd *command) *weft.JobHandle {
+	switch {
+	case cmd.Offset != nil:
+		return client.Job(cmd.Topic, cmd.Group, weft.Receipt{Partition: cmd.Partition, Offset: *cmd.Offset, HasOffset: true})
+	case cmd.Ticket != nil:
+		return client.Job(cmd.Topic, cmd.Group, weft.Receipt{Partition: cmd.Partition, Ticket: *cmd.Ticket, Delayed: true})
+	}
+	return client.JobWithID(cmd.Topic, cmd.Group, cmd.Event.Source, cmd.Event.ID)
+}
+
+func jobObject(job *weftv1.Job, err error) (object, error) {
+	return object{"state": strings.TrimPrefix(job.GetState().String(), "JOB_STATE_"), "result": encode(job.GetResult())}, err
 }
 
 func createTopic(ctx context.Context, client *weft.Client, cmd *command) error {

@@ -19,6 +19,7 @@ from ._delivery import Delivery
 from ._dispatch import typed_handler
 from ._errors import ErrorCode, Retry, WeftError
 from ._events import Event, EventOptions, StoredEvent
+from ._jobs import JobHandle
 from ._key_value import KeyValueStore
 from ._lock import Lock
 from ._observer import Observer, ObserverOptions
@@ -43,6 +44,7 @@ __all__ = [
     "Event",
     "EventOptions",
     "HandledResult",
+    "JobHandle",
     "JsonSerializer",
     "KeyValueStore",
     "Lock",

@@ -10,7 +10,7 @@ from ._errors import ErrorCode, WeftError
 from .v1 import events_pb2
 
 _PARTITIONERS = {"weft": events_pb2.PARTITIONER_WEFT, "murmur2": events_pb2.PARTITIONER_MURMUR2}
-_LIMITS = ("max_concurrent", "rate_limit", "rate_period_ms", "fair_header")
+_LIMITS = ("max_concurrent", "rate_limit", "rate_period_ms", "fair_header", "keep_results_ms")
 
 
 def _ignored_limits(topic: str, declared: events_pb2.GroupSettings, group: events_pb2.Group) -> list[str]:
@@ -158,6 +158,7 @@ class TopicAdmin:
         rate_limit: int | None = None,
         rate_period: float | None = None,
         fair_header: str | None = None,
+        keep_results: float | None = None,
         filter: str = "",
         exist_ok: bool = False,
         timeout: float | None = None,
@@ -174,6 +175,7 @@ class TopicAdmin:
             rate_limit: The maximum number of deliveries of the whole group per `rate_period`; 0 for no limit.
             rate_period: From 1 to 86,400 seconds. Defaults to 1.
             fair_header: The name of a header, such as "tenant", whose values take turns.
+            keep_results: Seconds for which `JobHandle` returns the results of acks; 0 keeps none.
             filter: Skips events that do not match, for example `type = order.placed`.
             exist_ok: Returns an existing group unchanged, instead of raising FAILED_PRECONDITION.
         """
@@ -191,6 +193,7 @@ class TopicAdmin:
                 rate_limit=None if rate_limit is None else in_range("rate_limit", rate_limit),
                 rate_period_ms=None if rate_period is None else to_millis("rate_period", rate_period),
                 fair_header=fair_header,
+                keep_results_ms=None if keep_results is None else to_millis("keep_results", keep_results),
                 filter=filter or None,
             ),
         )
@@ -218,6 +221,7 @@ class TopicAdmin:
         rate_limit: int | None = None,
         rate_period: float | None = None,
         fair_header: str | None = None,
+        keep_results: float | None = None,
         filter: str | None = None,
         paused: bool | None = None,
         timeout: float | None = None,
@@ -232,6 +236,7 @@ class TopicAdmin:
             rate_limit=None if rate_limit is None else in_range("rate_limit", rate_limit),
             rate_period_ms=None if rate_period is None else to_millis("rate_period", rate_period),
             fair_header=fair_header,
+            keep_results_ms=None if keep_results is None else to_millis("keep_results", keep_results),
             filter=filter,
             paused=paused,
         )

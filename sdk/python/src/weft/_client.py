@@ -17,6 +17,7 @@ from ._connection_state import ConnectionState
 from ._consumer import Consumer, ConsumerOptions
 from ._errors import ErrorCode, WeftError, closed, invalid
 from ._events import Event, EventOptions, Payload, build
+from ._jobs import JobHandle
 from ._key_value import KeyValueStore
 from ._lock import Lock
 from ._observer import Observer, ObserverOptions
@@ -161,6 +162,17 @@ class Client(TopicAdmin):
             "Schedules/ListDelayedEvents", request, schedules_pb2.ListDelayedEventsResponse, timeout=timeout
         )
 
+    def job(self, topic: str, group: str, receipt: Receipt) -> JobHandle:
+        """Names the job of a published event in a group."""
+        if receipt.offset is None and receipt.ticket is None:
+            raise invalid('the receipt names no job, because its event used ack="accepted"')
+        request = events_pb2.JobRequest(partition=receipt.partition, offset=receipt.offset, ticket=receipt.ticket)
+        return self._job(topic, group, request)
+
+    def job_with_id(self, topic: str, group: str, id: str, *, source: str = "") -> JobHandle:
+        """Names a job by its event's `id` and `source`. Only delayed and recent events are found in this way."""
+        return self._job(topic, group, events_pb2.JobRequest(id=id, source=source))
+
     def producer(self, topic: str, **options: Unpack[ProducerOptions]) -> Producer:
         """Returns a producer with its own buffer and settings. See `ProducerOptions`."""
         return self._open_producer(topic, options, UnreadFailures(self._pending_failures))
@@ -290,6 +302,12 @@ class Client(TopicAdmin):
                 lock._end()
             await self._connection.close()
             await self._channel._wait_closed()
+
+    def _job(self, topic: str, group: str, request: events_pb2.JobRequest) -> JobHandle:
+        request.topic = topic
+        request.group = group
+        request.namespace = self._connection.config.namespace
+        return JobHandle(self._connection, request)
 
     def _ticket_request(self, topic: str, partition: int, ticket: int | None) -> schedules_pb2.TicketRequest:
         # Protobuf would send None as 0, which is the ID of another event.

@@ -6,7 +6,7 @@ from itertools import filterfalse
 
 from google.protobuf.message import DecodeError
 
-from ._delivery import Delivery, clean_reason
+from ._delivery import Delivery, Nack, clean_reason
 from ._errors import WeftError
 from ._late_acks import LateAcks
 from ._outputs import Output, OutputAcks, refusal_of
@@ -16,7 +16,7 @@ from .v1 import events_pb2
 FRAME_RANGES_MAX = 4096
 CLAIMS_MAX = 20_000
 
-_RELEASE = (0, False, True, "")
+_RELEASE = Nack(release=True)
 
 
 def to_ranges(deliveries: Iterable[Delivery]) -> list[events_pb2.OffsetRange]:
@@ -59,8 +59,7 @@ class ConsumerState:
         self._generations: dict[int, tuple[int, int]] = {}
         self._acks: list[Delivery] = []
         self._unconfirmed: dict[int, list[Delivery]] = {}
-        # By delay, park, release and reason.
-        self._nacks: dict[tuple[int, bool, bool, str], list[Delivery]] = {}
+        self._nacks: dict[Nack, list[Delivery]] = {}
         self._is_extension_due = False
         self._last_request_id = 0
 
@@ -97,7 +96,7 @@ class ConsumerState:
                 superseded.append(earlier)
             self._held[partition, offset] = delivery
             if event is None:
-                self.nack(delivery, 0, False, "the stored record is not an event")
+                self.nack(delivery, Nack("the stored record is not an event"))
             elif late := self.late_acks.take(delivery):
                 delivery._result, outputs = late
                 self.ack(delivery, outputs)
@@ -128,6 +127,11 @@ class ConsumerState:
         if self._nacks:
             self._nacks = {key: list(filterfalse(is_lost, nacked)) for key, nacked in self._nacks.items()}
             self._on_sendable()
+
+    def on_cancelled(self, frame: events_pb2.CancelledFrame) -> None:
+        """Invalidates the delivery of a cancelled job. Its ack only frees its place in the window."""
+        self._acks += self._invalidate(lambda held: (held.partition, held.offset) == (frame.partition, frame.offset))
+        self._on_sendable()
 
     def on_ack_answer(self, answer: events_pb2.AckAnswer) -> None:
         refusals = list(answer.refused)
@@ -174,9 +178,9 @@ class ConsumerState:
             self._acks.append(delivery)
         return True
 
-    def nack(self, delivery: Delivery, delay_ms: int, park: bool, reason: str) -> None:
+    def nack(self, delivery: Delivery, nack: Nack) -> None:
         if self._settle(delivery):
-            self._nacks.setdefault((delay_ms, park, False, reason), []).append(delivery)
+            self._nacks.setdefault(nack, []).append(delivery)
 
     def release(self, delivery: Delivery) -> None:
         """Returns a delivery that is no longer queued and was never started, without counting an attempt."""
@@ -186,22 +190,22 @@ class ConsumerState:
 
     def release_unstarted(self) -> None:
         """Returns all deliveries that the application has not seen. It must be unable to take them meanwhile."""
-        self._give_back(lambda held: held._started_at is None, True, "")
+        self._give_back(lambda held: held._started_at is None, _RELEASE)
 
     def nack_started(self, reason: str) -> None:
         """Counts a failure for the deliveries that the application has and has not settled."""
-        self._give_back(lambda held: held._started_at is not None, False, reason)
+        self._give_back(lambda held: held._started_at is not None, Nack(reason))
 
-    def _give_back(self, matches: Callable[[Delivery], bool], release: bool, reason: str) -> None:
+    def _give_back(self, matches: Callable[[Delivery], bool], nack: Nack) -> None:
         if deliveries := self._invalidate(matches):
-            self._nacks.setdefault((0, False, release, reason), []).extend(deliveries)
+            self._nacks.setdefault(nack, []).extend(deliveries)
             self._on_sendable()
 
     def time_out(self, started_before: float, report: Callable[[Delivery], str]) -> None:
         """Nacks and invalidates the deliveries that the application got before a time. `report` returns the reason."""
         for delivery in self._held.values():
             if delivery._started_at is not None and delivery._started_at < started_before:
-                self._nacks.setdefault((0, False, False, report(delivery)), []).append(delivery)
+                self._nacks.setdefault(Nack(report(delivery)), []).append(delivery)
                 delivery.stale = True
         if self._invalidate(lambda held: held.stale):
             self._on_sendable()
@@ -234,11 +238,8 @@ class ConsumerState:
             # Until its partition's epoch frame shows that a claimed delivery was kept, its nack could hit a redelivery.
             if unanswered := [each for each in deliveries if each.partition not in self._generations]:
                 self._nacks[key] = unanswered
-            delay_ms, park, release, reason = key
             for chunk in _chunks([each for each in deliveries if each.partition in self._generations]):
-                nack = events_pb2.NackFrame(
-                    ranges=to_ranges(chunk), delay_ms=delay_ms, park=park, release=release, reason=reason
-                )
+                nack = events_pb2.NackFrame(ranges=to_ranges(chunk), **key._asdict())
                 frames.append(events_pb2.SubscribeRequest(nack=nack))
         return frames
 
@@ -254,7 +255,7 @@ class ConsumerState:
     def _nack_rejected(self, delivery: Delivery, error: WeftError) -> None:
         log.warning("the outputs of %s/%d/%d were rejected: %s", self.topic, delivery.partition, delivery.offset, error)
         reason = clean_reason(f"outputs were rejected: {error.message}")
-        self._nacks.setdefault((0, False, False, reason), []).append(delivery)
+        self._nacks.setdefault(Nack(reason), []).append(delivery)
 
     def _settle(self, delivery: Delivery) -> bool:
         if delivery.stale or delivery._is_settled:

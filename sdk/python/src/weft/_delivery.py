@@ -5,7 +5,7 @@ import os
 import traceback
 from collections.abc import Awaitable, Generator, Iterable
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._arguments import to_bytes, to_millis
 from ._errors import ErrorCode, Retry, WeftError, invalid
@@ -75,14 +75,24 @@ def with_location(text: str, frames: Frames) -> str:
     return text.encode(errors="replace")[:room].decode(errors="ignore") + location
 
 
+class Nack(NamedTuple):
+    """The fields of a nack frame, except its ranges."""
+
+    reason: str = ""
+    delay_ms: int = 0
+    park: bool = False
+    release: bool = False
+    postpone: bool = False
+
+
 class Delivery(StoredEvent):
     """An event for a consumer to process. Its ack deadline is extended until it is settled.
 
-    Only the first of `ack`, `nack` and `park` has an effect, and none has if the delivery is stale.
+    Only the first of `ack`, `nack`, `postpone` and `park` has an effect, and none has if the delivery is stale.
 
     Attributes:
         attempt: The delivery count, starting at 1.
-        stale: Whether the delivery has become invalid, for example by a node's crash or the handler's timeout.
+        stale: Whether the delivery has become invalid, as by a node's crash, the timeout or the job's cancellation.
     """
 
     __slots__ = (
@@ -124,7 +134,7 @@ class Delivery(StoredEvent):
         # When the application got the delivery.
         self._started_at: float | None = None
         self._is_settled = False
-        # Whether `ack`, `nack` or `park` has been called, even while the delivery was stale.
+        # Whether the application has tried to settle the delivery, even while the delivery was stale.
         self._is_answered = False
         self._is_replied = False
         self._result = b""
@@ -157,13 +167,19 @@ class Delivery(StoredEvent):
 
     def nack(self, delay: float = 0, reason: str = "") -> Awaitable[None]:
         """Has the event delivered again after `delay` seconds; 0 selects the group's backoff. Need not be awaited."""
-        self._state.nack(self, to_millis("delay", delay), False, clean_reason(reason))
+        self._state.nack(self, Nack(clean_reason(reason), to_millis("delay", delay)))
+        self._is_answered = True
+        return NO_CONFIRMATION
+
+    def postpone(self, delay: float) -> Awaitable[None]:
+        """Has the event delivered again after `delay` seconds, without using an attempt. Need not be awaited."""
+        self._state.nack(self, Nack(delay_ms=to_millis("delay", delay), postpone=True))
         self._is_answered = True
         return NO_CONFIRMATION
 
     def park(self, reason: str = "") -> Awaitable[None]:
         """Moves the event to the group's dead-letter topic. Need not be awaited."""
-        self._state.nack(self, 0, True, clean_reason(reason))
+        self._state.nack(self, Nack(clean_reason(reason), park=True))
         self._is_answered = True
         return NO_CONFIRMATION
 

@@ -5,7 +5,7 @@ from typing import Literal, Unpack, cast
 
 from . import blocking
 from ._consumer_state import ConsumerState
-from ._delivery import Delivery
+from ._delivery import Delivery, Nack
 from ._events import EventOptions, Payload, StoredEvent, build
 from ._outputs import Output
 from .blocking._loop_thread import LoopThread
@@ -22,7 +22,7 @@ class FakeDelivery(Delivery):
         outcome: None until the handler itself settles the delivery.
         result: The result of the ack.
         outputs: The events that the ack publishes.
-        delay: The delay of the nack, in seconds.
+        delay: The delay of the nack or postponement, in seconds.
         reason: The reason of the nack or park.
     """
 
@@ -30,7 +30,7 @@ class FakeDelivery(Delivery):
         self, data: Payload = b"", *, topic: str = "test", attempt: int = 1, **attributes: Unpack[EventOptions]
     ) -> None:
         super().__init__(build(data, attributes), _Recorder(self, topic), 0, 0, (0, 0), attempt, 0.0)
-        self.outcome: Literal["acked", "nacked", "parked"] | None = None
+        self.outcome: Literal["acked", "nacked", "postponed", "parked"] | None = None
         self.result = b""
         self.outputs: list[StoredEvent] = []
         self.delay = 0.0
@@ -56,12 +56,12 @@ class _Recorder(ConsumerState):
         fake._confirm(None)
         return True
 
-    def nack(self, delivery: Delivery, delay_ms: int, park: bool, reason: str) -> None:
+    def nack(self, delivery: Delivery, nack: Nack) -> None:
         fake = self._fake
         if not (fake.outcome or fake.stale):
-            fake.outcome = "parked" if park else "nacked"
-            fake.delay = delay_ms / 1000
-            fake.reason = reason
+            fake.outcome = "postponed" if nack.postpone else "parked" if nack.park else "nacked"
+            fake.delay = nack.delay_ms / 1000
+            fake.reason = nack.reason
 
 
 class _CurrentThread:

@@ -194,6 +194,8 @@ class Subscription:
                 self._queue.add(deliveries)
         elif kind == "ack":
             self.state.on_ack_answer(response.ack)
+        elif kind == "cancelled":
+            self.state.on_cancelled(response.cancelled)
         elif kind == "epoch":
             self.state.on_epoch(response.epoch)
         elif kind == "settings" and response.settings.group.ack_deadline_ms:

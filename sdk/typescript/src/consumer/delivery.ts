@@ -29,16 +29,21 @@ export interface PublishingAck {
     result?: Bytes;
 }
 
+export interface NackContent extends NackOptions {
+    park?: boolean;
+    postpone?: boolean;
+}
+
 export interface AckContent {
     result?: Uint8Array;
     publish?: readonly Output[];
 }
 
-/** A consumer's event. Its deadline is extended until the first ack, nack or park; later ones are ignored. */
+/** A consumer's event. Its deadline is extended until it is settled; later acks and nacks are ignored. */
 export interface Delivery extends StoredEvent {
     /** The delivery count, starting at 1. */
     readonly attempt: number;
-    /** Aborted when the delivery becomes stale, as after a node's crash or the timeout. Stop working then. */
+    /** Aborted when the delivery becomes stale, as by a node's crash, the timeout or the job's cancellation. */
     readonly signal: AbortSignal;
     /**
      * Acks without waiting. `result`, at most 4 KiB, goes to a publisher that waits with `handled`. Throws
@@ -49,6 +54,8 @@ export interface Delivery extends StoredEvent {
     ackConfirmed(result?: Bytes | PublishingAck, options?: WaitOptions): Promise<void>;
     /** Requests a redelivery. */
     nack(options?: NackOptions): void;
+    /** Requests a redelivery after `delayMs`, without using an attempt. */
+    postpone(delayMs: number): void;
     /** Moves the event to the group's dead-letter topic. */
     park(reason?: string): void;
     /** Replies to an event sent with `client.request`. This does not ack it. */
@@ -64,7 +71,7 @@ export interface DeliverySource {
     /** Receives the ack of a stale delivery whose job has finished without knowing that. */
     ackStale?(delivery: HeldDelivery, content: AckContent): void;
     ackConfirmed(delivery: HeldDelivery, content: AckContent): Promise<void>;
-    nack(delivery: HeldDelivery, frame: NackOptions & { park?: boolean }): void;
+    nack(delivery: HeldDelivery, frame: NackContent): void;
     reply(request: WeftEvent, data: Payload, options?: EventOptions, limits?: CallOptions): Promise<void>;
 }
 
@@ -143,6 +150,12 @@ export class HeldDelivery extends StoredEvent implements Delivery {
         if (this.state === "held") this.#source.nack(this, { delayMs, reason: options.reason });
     }
 
+    postpone(delayMs: number): void {
+        checkInteger("delayMs", delayMs, 0);
+        this.#hasOutcome = true;
+        if (this.state === "held") this.#source.nack(this, { postpone: true, delayMs });
+    }
+
     park(reason?: string): void {
         this.#hasOutcome = true;
         if (this.state === "held") this.#source.nack(this, { park: true, reason });
@@ -163,7 +176,7 @@ function alreadySettled(): WeftError {
 }
 
 function staleError(): WeftError {
-    return new WeftError("STALE_EPOCH", "the delivery is stale, and the event will be redelivered");
+    return new WeftError("STALE_EPOCH", "the delivery is stale; unless it was cancelled, the event is redelivered");
 }
 
 function contentOf(given: Bytes | PublishingAck | undefined, source: DeliverySource): AckContent {

@@ -15,7 +15,7 @@ import { sendReply } from "../request-reply.js";
 import type { Payload } from "../serializer.js";
 import { readFrameItems } from "../wire/events.js";
 import { AckTracker, covers, firstRanges, type OffsetRange, rangeOf, type RequestFrame, toRangeLists } from "./acks.js";
-import { type AckContent, type DeliverySource, HeldDelivery, type NackOptions } from "./delivery.js";
+import { type AckContent, type DeliverySource, HeldDelivery, type NackContent } from "./delivery.js";
 import { LateAcks } from "./late-acks.js";
 import { encodeOutputs, OutputAcks } from "./outputs.js";
 
@@ -41,7 +41,7 @@ export interface SubscriptionSettings {
     groupUpdate: Pick<pb.GroupSettings, "filter" | "ackDeadlineMs"> | undefined;
 }
 
-type Nack = NackOptions & { range: OffsetRange; park?: boolean };
+type Nack = NackContent & { range: OffsetRange };
 
 /** The consumer that a subscription feeds. */
 export interface DeliverySink {
@@ -163,9 +163,9 @@ export class Subscription implements DeliverySource {
         return confirmation.promise;
     }
 
-    nack(delivery: HeldDelivery, { delayMs, park, reason }: NackOptions & { park?: boolean }): void {
+    nack(delivery: HeldDelivery, { reason, ...content }: NackContent): void {
         const text = String(reason ?? "").slice(0, REASON_LENGTH_MAX);
-        this.sendNack({ range: rangeOf(delivery), delayMs, park, reason: text });
+        this.sendNack({ range: rangeOf(delivery), ...content, reason: text });
         this.settle(delivery);
     }
 
@@ -284,6 +284,8 @@ export class Subscription implements DeliverySource {
             frame.value.warnings.forEach(this.connection.warnOnce);
             this.scheduleExtensions(frame.value.group.ackDeadlineMs);
             this.extend();
+        } else if (frame.case === "cancelled") {
+            this.onCancelled(frame.value);
         } else if (frame.case === "epoch") {
             this.onEpoch(frame.value);
         } else if (frame.case === "ack" && this.outputAcks.onAnswer(frame.value)) {
@@ -306,6 +308,15 @@ export class Subscription implements DeliverySource {
         const lateAck = this.lateAcks.take(delivery);
         if (lateAck) this.ack(delivery, lateAck);
         else this.sink.onDelivery(delivery);
+    }
+
+    /** Discards the delivery of a cancelled job. Its ack only frees its place in the window. */
+    private onCancelled({ partition, offset }: pb.CancelledFrame): void {
+        const delivery = this.partitions.get(partition)?.held.get(offset);
+        if (!delivery) return;
+        this.discard(delivery);
+        this.acks.add(delivery);
+        this.flushAcks();
     }
 
     private warnOfBlockedLoop(limitMs: number): void {

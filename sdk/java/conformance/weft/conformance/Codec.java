@@ -11,6 +11,7 @@ import weft.PublishReceipt;
 import weft.WeftEvent;
 import weft.WeftException;
 import weft.v1.Handled;
+import weft.v1.Job;
 import weft.v1.QueuedCall;
 import weft.v1.RawHeader;
 
@@ -107,6 +108,12 @@ final class Codec {
         "call_id", call.getId(),
         "state", call.getState().name().replace("CALL_STATE_", ""),
         "data", Json.base64(call.getResponse().getBody().toByteArray()));
+  }
+
+  static Map<String, Object> job(Job job) {
+    return Map.of(
+        "state", job.getState().name().replace("JOB_STATE_", ""),
+        "result", Json.base64(job.getResult().toByteArray()));
   }
 
   static Map<String, Object> error(Throwable thrown) {

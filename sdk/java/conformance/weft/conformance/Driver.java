@@ -13,6 +13,7 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
+import java.util.OptionalLong;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -27,6 +28,7 @@ import weft.ConsumerBuilder;
 import weft.EpochFence;
 import weft.EventStream;
 import weft.GroupConsumer;
+import weft.JobHandle;
 import weft.KeyLock;
 import weft.KeyValueStore;
 import weft.LockBuilder;
@@ -180,6 +182,9 @@ public final class Driver {
                   .describeGroup(topic, command.text("group"))
                   .getGroup()
                   .getAckDeadlineMs());
+      case "describe_job" -> Codec.job(job(client, command).describe().join());
+      case "wait_job" -> Codec.job(job(client, command).await(command.millis("wait_ms")).join());
+      case "cancel_job" -> Codec.job(job(client, command).cancel().join());
       case "request" ->
           Map.of(
               "event",
@@ -202,6 +207,26 @@ public final class Driver {
       }
       default -> throw new IllegalArgumentException("unknown op " + command.text("op"));
     };
+  }
+
+  private static JobHandle job(WeftClient client, Json command) {
+    String topic = command.text("topic");
+    String group = command.text("group");
+    if (command.has("event")) {
+      Json event = command.child("event");
+      return client.jobWithId(topic, group, event.text("source"), event.text("id"));
+    }
+    OptionalLong offset = optional(command, "offset");
+    OptionalLong ticket = optional(command, "ticket");
+    int partition = command.integer("partition");
+    return client.job(
+        topic,
+        group,
+        new PublishReceipt(partition, offset, ticket, AckLevel.COMMITTED, false, List.of()));
+  }
+
+  private static OptionalLong optional(Json command, String name) {
+    return command.has(name) ? OptionalLong.of(command.number(name)) : OptionalLong.empty();
   }
 
   private CompletableFuture<Void> stopSignal(long id) {
@@ -282,6 +307,9 @@ public final class Driver {
   private static void configure(Json command, GroupSettings.Builder settings) {
     if (command.has("ack_deadline_ms")) {
       settings.setAckDeadlineMs(command.integer("ack_deadline_ms"));
+    }
+    if (command.has("keep_results_ms")) {
+      settings.setKeepResultsMs(command.integer("keep_results_ms"));
     }
     if (command.has("max_deliveries")) {
       settings.setMaxDeliveries(command.integer("max_deliveries"));
@@ -416,6 +444,9 @@ public final class Driver {
       }
     }
     failIfRequested(delivery);
+    if (headers.containsKey("postpone-ms")) {
+      delivery.postpone(Duration.ofMillis(Long.parseLong(headers.get("postpone-ms"))));
+    }
     if (headers.containsKey("weft-reply-to")) {
       client.reply(delivery.event(), WeftEvent.of("", delivery.event().data())).join();
     }

@@ -10,7 +10,7 @@ works under gevent, and a client that a forked worker inherits connects again by
             order.ack()
 """
 
-from ._client import CallQueue, Client, KeyValueStore, Registration, connect
+from ._client import CallQueue, Client, JobHandle, KeyValueStore, Registration, connect
 from ._lock import Lock
 from ._producer import Producer
 from ._subscribers import Consumer, Delivery, Observer
@@ -20,6 +20,7 @@ __all__ = [
     "Client",
     "Consumer",
     "Delivery",
+    "JobHandle",
     "KeyValueStore",
     "Lock",
     "Observer",

@@ -7,7 +7,7 @@ from typing import Any, Self, Unpack
 
 import grpc
 
-from .. import _calls, _client, _key_value, _registration, _sigterm
+from .. import _calls, _client, _jobs, _key_value, _registration, _sigterm
 from .._arguments import check_seconds
 from .._config import ConnectOptions
 from .._connection import Connection
@@ -161,6 +161,14 @@ class Client:
         """Returns an observer, which reads a topic without a group and without acks. See `weft.ObserverOptions`."""
         return Observer(self._thread, self._thread.call(lambda: self._inner.observe(topic, **options)))
 
+    def job(self, topic: str, group: str, receipt: Receipt) -> JobHandle:
+        """Names the job of a published event in a group."""
+        return JobHandle(self, self._inner.job(topic, group, receipt))
+
+    def job_with_id(self, topic: str, group: str, id: str, *, source: str = "") -> JobHandle:
+        """Names a job by its event's `id` and `source`. Only delayed and recent events are found in this way."""
+        return JobHandle(self, self._inner.job_with_id(topic, group, id, source=source))
+
     def key_value(self, topic: str) -> KeyValueStore:
         """Returns the key-value view of a compacted topic."""
         return KeyValueStore(self, topic)
@@ -253,6 +261,26 @@ class CallQueue:
     @property
     def _inner(self) -> _calls.CallQueue:
         return self._client._inner.calls
+
+
+class JobHandle:
+    """Names a job: one event in one consumer group. See `weft.JobHandle`."""
+
+    def __init__(self, client: Client, inner: _jobs.JobHandle) -> None:
+        self._client = client
+        self._request = inner._request
+
+    describe = blocking(_jobs.JobHandle.describe)
+    wait = blocking(_jobs.JobHandle.wait)
+    cancel = blocking(_jobs.JobHandle.cancel)
+
+    @property
+    def _thread(self) -> LoopThread:
+        return self._client._thread
+
+    @property
+    def _inner(self) -> _jobs.JobHandle:
+        return _jobs.JobHandle(self._client._inner._connection, self._request)
 
 
 class KeyValueStore:

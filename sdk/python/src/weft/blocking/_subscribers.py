@@ -31,7 +31,7 @@ def _remaining(deadline: float | None) -> float | None:
 class Delivery(StoredEvent):
     """An event for a consumer to process. Its ack deadline is extended until it is settled.
 
-    Only the first of `ack`, `nack` and `park` has an effect, and none has if the delivery is stale.
+    Only the first of `ack`, `nack`, `postpone` and `park` has an effect, and none has if the delivery is stale.
     """
 
     __slots__ = ("_inner", "_is_answered", "_is_untouched", "_thread")
@@ -99,6 +99,13 @@ class Delivery(StoredEvent):
         self._is_untouched = False
         self._is_answered = True
         self._thread.post(partial(self._inner.nack, delay, reason))
+
+    def postpone(self, delay: float) -> None:
+        """Has the event delivered again after `delay` seconds, without using an attempt."""
+        to_millis("delay", delay)
+        self._is_untouched = False
+        self._is_answered = True
+        self._thread.post(partial(self._inner.postpone, delay))
 
     def park(self, reason: str = "") -> None:
         """Moves the event to the group's dead-letter topic."""

@@ -66,6 +66,54 @@ GROUP_ORDER_NONE: GroupOrder.ValueType  # 2
 """Events are delivered without waiting for each other."""
 Global___GroupOrder: _TypeAlias = GroupOrder  # noqa: Y015
 
+class _JobState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _JobStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_JobState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    JOB_STATE_UNSPECIFIED: _JobState.ValueType  # 0
+    JOB_STATE_DELAYED: _JobState.ValueType  # 1
+    """Published with a delay, or postponed by its handler."""
+    JOB_STATE_WAITING: _JobState.ValueType  # 2
+    JOB_STATE_RUNNING: _JobState.ValueType  # 3
+    """Delivered to a consumer, which may still have it in its prefetch queue."""
+    JOB_STATE_RETRYING: _JobState.ValueType  # 4
+    JOB_STATE_DONE: _JobState.ValueType  # 5
+    """Acked by a consumer."""
+    JOB_STATE_PARKED: _JobState.ValueType  # 6
+    """Dead-lettered."""
+    JOB_STATE_CANCELLED: _JobState.ValueType  # 7
+    JOB_STATE_EXPIRED: _JobState.ValueType  # 8
+    """Its time to live ended, or retention deleted it, before it was done."""
+    JOB_STATE_ENDED: _JobState.ValueType  # 9
+    """Ended in another or an unknown way: it was skipped, filtered out or compacted, precedes a restore or the group's start,
+    or 4,096 later ranges of its partition's jobs have ended without being done.
+    """
+
+class JobState(_JobState, metaclass=_JobStateEnumTypeWrapper):
+    """The states from DONE on are ends. Only a retry of a dead letter, a redelivery or a seek reopens such a job."""
+
+JOB_STATE_UNSPECIFIED: JobState.ValueType  # 0
+JOB_STATE_DELAYED: JobState.ValueType  # 1
+"""Published with a delay, or postponed by its handler."""
+JOB_STATE_WAITING: JobState.ValueType  # 2
+JOB_STATE_RUNNING: JobState.ValueType  # 3
+"""Delivered to a consumer, which may still have it in its prefetch queue."""
+JOB_STATE_RETRYING: JobState.ValueType  # 4
+JOB_STATE_DONE: JobState.ValueType  # 5
+"""Acked by a consumer."""
+JOB_STATE_PARKED: JobState.ValueType  # 6
+"""Dead-lettered."""
+JOB_STATE_CANCELLED: JobState.ValueType  # 7
+JOB_STATE_EXPIRED: JobState.ValueType  # 8
+"""Its time to live ended, or retention deleted it, before it was done."""
+JOB_STATE_ENDED: JobState.ValueType  # 9
+"""Ended in another or an unknown way: it was skipped, filtered out or compacted, precedes a restore or the group's start,
+or 4,096 later ranges of its partition's jobs have ended without being done.
+"""
+Global___JobState: _TypeAlias = JobState  # noqa: Y015
+
 class _Settlement:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1046,6 +1094,7 @@ class GroupSettings(_message.Message):
     RATE_LIMIT_FIELD_NUMBER: _builtins.int
     RATE_PERIOD_MS_FIELD_NUMBER: _builtins.int
     FAIR_HEADER_FIELD_NUMBER: _builtins.int
+    KEEP_RESULTS_MS_FIELD_NUMBER: _builtins.int
     ack_deadline_ms: _builtins.int
     """How long a delivery may stay unacked before it counts as failed, in milliseconds: 10 to 3,600,000. Defaults to
     30,000.
@@ -1097,6 +1146,10 @@ class GroupSettings(_message.Message):
     """The name of an event header, such as "tenant", whose values take turns. At most 256 bytes. Absent or empty delivers
     the oldest events first.
     """
+    keep_results_ms: _builtins.int
+    """How long the results of acks are kept for DescribeJob, in milliseconds: at most 49 days. They are stored in
+    the compacted topic "TOPIC.GROUP.results", which this setting creates. Absent or 0 keeps none.
+    """
     def __init__(
         self,
         *,
@@ -1116,10 +1169,11 @@ class GroupSettings(_message.Message):
         rate_limit: _builtins.int | None = ...,
         rate_period_ms: _builtins.int | None = ...,
         fair_header: _builtins.str | None = ...,
+        keep_results_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_keep_results_ms", b"_keep_results_ms", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "keep_results_ms", b"keep_results_ms", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_keep_results_ms", b"_keep_results_ms", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "keep_results_ms", b"keep_results_ms", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__accept: _TypeAlias = _typing.Literal["accept"]  # noqa: Y015
     _WhichOneofArgType__accept: _TypeAlias = _typing.Literal["_accept", b"_accept"]  # noqa: Y015
@@ -1139,6 +1193,8 @@ class GroupSettings(_message.Message):
     _WhichOneofArgType__fair_header: _TypeAlias = _typing.Literal["_fair_header", b"_fair_header"]  # noqa: Y015
     _WhichOneofReturnType__filter: _TypeAlias = _typing.Literal["filter"]  # noqa: Y015
     _WhichOneofArgType__filter: _TypeAlias = _typing.Literal["_filter", b"_filter"]  # noqa: Y015
+    _WhichOneofReturnType__keep_results_ms: _TypeAlias = _typing.Literal["keep_results_ms"]  # noqa: Y015
+    _WhichOneofArgType__keep_results_ms: _TypeAlias = _typing.Literal["_keep_results_ms", b"_keep_results_ms"]  # noqa: Y015
     _WhichOneofReturnType__max_concurrent: _TypeAlias = _typing.Literal["max_concurrent"]  # noqa: Y015
     _WhichOneofArgType__max_concurrent: _TypeAlias = _typing.Literal["_max_concurrent", b"_max_concurrent"]  # noqa: Y015
     _WhichOneofReturnType__max_deliveries: _TypeAlias = _typing.Literal["max_deliveries"]  # noqa: Y015
@@ -1171,6 +1227,8 @@ class GroupSettings(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__fair_header) -> _WhichOneofReturnType__fair_header | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__filter) -> _WhichOneofReturnType__filter | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keep_results_ms) -> _WhichOneofReturnType__keep_results_ms | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__max_concurrent) -> _WhichOneofReturnType__max_concurrent | None: ...
     @_typing.overload
@@ -1385,6 +1443,129 @@ class PendingEvent(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PendingEvent: _TypeAlias = PendingEvent  # noqa: Y015
+
+@_typing.final
+class JobRequest(_message.Message):
+    """Names a job, which is one event in one consumer group. Exactly one of `offset`, `ticket` and `id` must be set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    WAIT_MS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    group: _builtins.str
+    partition: _builtins.int
+    """With `offset` or `ticket`: the partition of the event's receipt."""
+    offset: _builtins.int
+    ticket: _builtins.int
+    id: _builtins.str
+    """The event's `id`. It is found while the event is delayed, within the topic's deduplication window, or in the newest
+    64 MiB of its partition.
+    """
+    source: _builtins.str
+    """The event's `source`, if it has one."""
+    wait_ms: _builtins.int
+    """DescribeJob only: how long to wait for the job's end, in milliseconds: at most 60,000. The response then has the
+    current state.
+    """
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        group: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int | None = ...,
+        ticket: _builtins.int | None = ...,
+        id: _builtins.str = ...,
+        source: _builtins.str = ...,
+        wait_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "offset", b"offset", "ticket", b"ticket"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_ticket", b"_ticket", "group", b"group", "id", b"id", "namespace", b"namespace", "offset", b"offset", "partition", b"partition", "source", b"source", "ticket", b"ticket", "topic", b"topic", "wait_ms", b"wait_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
+    _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
+    _WhichOneofReturnType__ticket: _TypeAlias = _typing.Literal["ticket"]  # noqa: Y015
+    _WhichOneofArgType__ticket: _TypeAlias = _typing.Literal["_ticket", b"_ticket"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ticket) -> _WhichOneofReturnType__ticket | None: ...
+
+Global___JobRequest: _TypeAlias = JobRequest  # noqa: Y015
+
+@_typing.final
+class Job(_message.Message):
+    """The state of one event in one consumer group."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    TICKET_FIELD_NUMBER: _builtins.int
+    ATTEMPTS_FIELD_NUMBER: _builtins.int
+    NEXT_ATTEMPT_MS_FIELD_NUMBER: _builtins.int
+    LAST_ERROR_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    RESULT_ERROR_FIELD_NUMBER: _builtins.int
+    state: Global___JobState.ValueType
+    partition: _builtins.int
+    offset: _builtins.int
+    """Absent until a delayed event is due."""
+    ticket: _builtins.int
+    """Present while a delayed event has no offset."""
+    attempts: _builtins.int
+    """With RUNNING, the number of this delivery. With RETRYING, the number of failed ones."""
+    next_attempt_ms: _builtins.int
+    """With DELAYED and RETRYING, the earliest time of the next delivery, as Unix time in milliseconds."""
+    last_error: _builtins.str
+    """See `PendingEvent.last_error`."""
+    result: _builtins.bytes
+    """With DONE, the result of the ack, while the group keeps it."""
+    result_error: _builtins.str
+    """With DONE, why a result cannot be read, such as a missing permission on the results' topic."""
+    def __init__(
+        self,
+        *,
+        state: Global___JobState.ValueType = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int | None = ...,
+        ticket: _builtins.int | None = ...,
+        attempts: _builtins.int = ...,
+        next_attempt_ms: _builtins.int = ...,
+        last_error: _builtins.str = ...,
+        result: _builtins.bytes | None = ...,
+        result_error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_result", b"_result", "_ticket", b"_ticket", "offset", b"offset", "result", b"result", "ticket", b"ticket"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "_result", b"_result", "_ticket", b"_ticket", "attempts", b"attempts", "last_error", b"last_error", "next_attempt_ms", b"next_attempt_ms", "offset", b"offset", "partition", b"partition", "result", b"result", "result_error", b"result_error", "state", b"state", "ticket", b"ticket"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
+    _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
+    _WhichOneofReturnType__result: _TypeAlias = _typing.Literal["result"]  # noqa: Y015
+    _WhichOneofArgType__result: _TypeAlias = _typing.Literal["_result", b"_result"]  # noqa: Y015
+    _WhichOneofReturnType__ticket: _TypeAlias = _typing.Literal["ticket"]  # noqa: Y015
+    _WhichOneofArgType__ticket: _TypeAlias = _typing.Literal["_ticket", b"_ticket"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__result) -> _WhichOneofReturnType__result | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ticket) -> _WhichOneofReturnType__ticket | None: ...
+
+Global___Job: _TypeAlias = Job  # noqa: Y015
 
 @_typing.final
 class SettleEventsRequest(_message.Message):
@@ -3527,7 +3708,7 @@ class AckFrame(_message.Message):
     continued: _builtins.bool
     """If true, the next frame is an ack with the same request_id, and both share one AckAnswer."""
     result: _builtins.bytes
-    """A result for publishers that wait with HANDLED: at most 4 KiB. It applies to all events in the frame."""
+    """A result for publishers that wait with HANDLED, and for DescribeJob: at most 4 KiB. It applies to all events in the frame."""
     @_builtins.property
     def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]: ...
     def __init__(
@@ -3657,6 +3838,7 @@ class NackFrame(_message.Message):
     PARK_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
+    POSTPONE_FIELD_NUMBER: _builtins.int
     delay_ms: _builtins.int
     """Delay before redelivery, in milliseconds. 0 selects the group's backoff."""
     park: _builtins.bool
@@ -3669,6 +3851,8 @@ class NackFrame(_message.Message):
     """Returns events that the consumer has not started to process. They are redelivered immediately and no failure is
     counted. Overrides `delay_ms`, `park` and `reason`.
     """
+    postpone: _builtins.bool
+    """Redelivers the events after `delay_ms` without counting a failure or an attempt. Overrides `park` and `reason`."""
     @_builtins.property
     def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___OffsetRange]: ...
     def __init__(
@@ -3679,10 +3863,11 @@ class NackFrame(_message.Message):
         park: _builtins.bool = ...,
         reason: _builtins.str = ...,
         release: _builtins.bool = ...,
+        postpone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "park", b"park", "ranges", b"ranges", "reason", b"reason", "release", b"release"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "park", b"park", "postpone", b"postpone", "ranges", b"ranges", "reason", b"reason", "release", b"release"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3723,6 +3908,7 @@ class SubscribeResponse(_message.Message):
     EVENTS_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     HEARTBEAT_FIELD_NUMBER: _builtins.int
+    CANCELLED_FIELD_NUMBER: _builtins.int
     end: _builtins.bool
     """With `until_end`, all events have been sent."""
     heartbeat: _builtins.bool
@@ -3742,6 +3928,8 @@ class SubscribeResponse(_message.Message):
     def events(self) -> Global___ObservedFrame: ...
     @_builtins.property
     def settings(self) -> Global___SubscribeSettings: ...
+    @_builtins.property
+    def cancelled(self) -> Global___CancelledFrame: ...
     def __init__(
         self,
         *,
@@ -3754,16 +3942,43 @@ class SubscribeResponse(_message.Message):
         events: Global___ObservedFrame | None = ...,
         settings: Global___SubscribeSettings | None = ...,
         heartbeat: _builtins.bool = ...,
+        cancelled: Global___CancelledFrame | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "deliveries", b"deliveries", "end", b"end", "epoch", b"epoch", "events", b"events", "frame", b"frame", "heartbeat", b"heartbeat", "opened", b"opened", "packed", b"packed", "settings", b"settings"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "cancelled", b"cancelled", "deliveries", b"deliveries", "end", b"end", "epoch", b"epoch", "events", b"events", "frame", b"frame", "heartbeat", b"heartbeat", "opened", b"opened", "packed", b"packed", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "deliveries", b"deliveries", "end", b"end", "epoch", b"epoch", "events", b"events", "frame", b"frame", "heartbeat", b"heartbeat", "opened", b"opened", "packed", b"packed", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "cancelled", b"cancelled", "deliveries", b"deliveries", "end", b"end", "epoch", b"epoch", "events", b"events", "frame", b"frame", "heartbeat", b"heartbeat", "opened", b"opened", "packed", b"packed", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_frame: _TypeAlias = _typing.Literal["opened", "deliveries", "packed", "ack", "epoch", "end", "events", "settings", "heartbeat"]  # noqa: Y015
+    _WhichOneofReturnType_frame: _TypeAlias = _typing.Literal["opened", "deliveries", "packed", "ack", "epoch", "end", "events", "settings", "heartbeat", "cancelled"]  # noqa: Y015
     _WhichOneofArgType_frame: _TypeAlias = _typing.Literal["frame", b"frame"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_frame) -> _WhichOneofReturnType_frame | None: ...
 
 Global___SubscribeResponse: _TypeAlias = SubscribeResponse  # noqa: Y015
+
+@_typing.final
+class CancelledFrame(_message.Message):
+    """A job that this consumer holds was cancelled. Stop processing it, and then ack it, which only frees its place in the
+    prefetch window.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    offset: _builtins.int
+    def __init__(
+        self,
+        *,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelledFrame: _TypeAlias = CancelledFrame  # noqa: Y015
 
 @_typing.final
 class SubscribeSettings(_message.Message):

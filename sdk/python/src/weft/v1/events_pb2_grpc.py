@@ -106,6 +106,16 @@ class TopicsStub:
                 request_serializer=weft_dot_v1_dot_events__pb2.SettleEventsRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_events__pb2.SettleEventsResponse.FromString,
                 _registered_method=True)
+        self.DescribeJob = channel.unary_unary(
+                '/weft.v1.Topics/DescribeJob',
+                request_serializer=weft_dot_v1_dot_events__pb2.JobRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_events__pb2.Job.FromString,
+                _registered_method=True)
+        self.CancelJob = channel.unary_unary(
+                '/weft.v1.Topics/CancelJob',
+                request_serializer=weft_dot_v1_dot_events__pb2.JobRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_events__pb2.Job.FromString,
+                _registered_method=True)
         self.SeekGroup = channel.unary_unary(
                 '/weft.v1.Topics/SeekGroup',
                 request_serializer=weft_dot_v1_dot_events__pb2.SeekGroupRequest.SerializeToString,
@@ -227,6 +237,23 @@ class TopicsServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DescribeJob(self, request, context):
+        """Returns the state of one event in a consumer group, and optionally waits for its end. Fails with NOT_FOUND if the
+        event is unknown. Requires permission to read the topic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelJob(self, request, context):
+        """Ends a job that has not ended, and returns its state once that is committed. A waiting job never starts, and the
+        consumer of a running one is notified. Requires permission to manage the group. A delayed event is cancelled for all
+        groups, which also requires permission to publish.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SeekGroup(self, request, context):
         """Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
         and connected consumers continue from the new position. Returns when the change is committed.
@@ -315,6 +342,16 @@ def add_TopicsServicer_to_server(servicer, server):
                     servicer.SettleEvents,
                     request_deserializer=weft_dot_v1_dot_events__pb2.SettleEventsRequest.FromString,
                     response_serializer=weft_dot_v1_dot_events__pb2.SettleEventsResponse.SerializeToString,
+            ),
+            'DescribeJob': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeJob,
+                    request_deserializer=weft_dot_v1_dot_events__pb2.JobRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_events__pb2.Job.SerializeToString,
+            ),
+            'CancelJob': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelJob,
+                    request_deserializer=weft_dot_v1_dot_events__pb2.JobRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_events__pb2.Job.SerializeToString,
             ),
             'SeekGroup': grpc.unary_unary_rpc_method_handler(
                     servicer.SeekGroup,
@@ -707,6 +744,60 @@ class Topics:
             '/weft.v1.Topics/SettleEvents',
             weft_dot_v1_dot_events__pb2.SettleEventsRequest.SerializeToString,
             weft_dot_v1_dot_events__pb2.SettleEventsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeJob(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/weft.v1.Topics/DescribeJob',
+            weft_dot_v1_dot_events__pb2.JobRequest.SerializeToString,
+            weft_dot_v1_dot_events__pb2.Job.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelJob(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/weft.v1.Topics/CancelJob',
+            weft_dot_v1_dot_events__pb2.JobRequest.SerializeToString,
+            weft_dot_v1_dot_events__pb2.Job.FromString,
             options,
             channel_credentials,
             insecure,

@@ -74,6 +74,15 @@ class TopicsStub:
     """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
     is committed.
     """
+    DescribeJob: _grpc.UnaryUnaryMultiCallable[_events_pb2.JobRequest, _events_pb2.Job]
+    """Returns the state of one event in a consumer group, and optionally waits for its end. Fails with NOT_FOUND if the
+    event is unknown. Requires permission to read the topic.
+    """
+    CancelJob: _grpc.UnaryUnaryMultiCallable[_events_pb2.JobRequest, _events_pb2.Job]
+    """Ends a job that has not ended, and returns its state once that is committed. A waiting job never starts, and the
+    consumer of a running one is notified. Requires permission to manage the group. A delayed event is cancelled for all
+    groups, which also requires permission to publish.
+    """
     SeekGroup: _grpc.UnaryUnaryMultiCallable[_events_pb2.SeekGroupRequest, _events_pb2.SeekGroupResponse]
     """Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
     and connected consumers continue from the new position. Returns when the change is committed.
@@ -128,6 +137,15 @@ class TopicsAsyncStub(TopicsStub):
     SettleEvents: _aio.UnaryUnaryMultiCallable[_events_pb2.SettleEventsRequest, _events_pb2.SettleEventsResponse]  # type: ignore[assignment]
     """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
     is committed.
+    """
+    DescribeJob: _aio.UnaryUnaryMultiCallable[_events_pb2.JobRequest, _events_pb2.Job]  # type: ignore[assignment]
+    """Returns the state of one event in a consumer group, and optionally waits for its end. Fails with NOT_FOUND if the
+    event is unknown. Requires permission to read the topic.
+    """
+    CancelJob: _aio.UnaryUnaryMultiCallable[_events_pb2.JobRequest, _events_pb2.Job]  # type: ignore[assignment]
+    """Ends a job that has not ended, and returns its state once that is committed. A waiting job never starts, and the
+    consumer of a running one is notified. Requires permission to manage the group. A delayed event is cancelled for all
+    groups, which also requires permission to publish.
     """
     SeekGroup: _aio.UnaryUnaryMultiCallable[_events_pb2.SeekGroupRequest, _events_pb2.SeekGroupResponse]  # type: ignore[assignment]
     """Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
@@ -264,6 +282,27 @@ class TopicsServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_events_pb2.SettleEventsResponse, _abc.Awaitable[_events_pb2.SettleEventsResponse]]:
         """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
         is committed.
+        """
+
+    @_abc_1.abstractmethod
+    def DescribeJob(
+        self,
+        request: _events_pb2.JobRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_events_pb2.Job, _abc.Awaitable[_events_pb2.Job]]:
+        """Returns the state of one event in a consumer group, and optionally waits for its end. Fails with NOT_FOUND if the
+        event is unknown. Requires permission to read the topic.
+        """
+
+    @_abc_1.abstractmethod
+    def CancelJob(
+        self,
+        request: _events_pb2.JobRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_events_pb2.Job, _abc.Awaitable[_events_pb2.Job]]:
+        """Ends a job that has not ended, and returns its state once that is committed. A waiting job never starts, and the
+        consumer of a running one is notified. Requires permission to manage the group. A delayed event is cancelled for all
+        groups, which also requires permission to publish.
         """
 
     @_abc_1.abstractmethod

@@ -17,6 +17,7 @@ import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
 import weft.ReceivedEvent.State;
 import weft.WeftException.Code;
+import weft.v1.CancelledFrame;
 import weft.v1.EpochFrame;
 import weft.v1.NackFrame;
 import weft.v1.Output;
@@ -149,6 +150,14 @@ final class DeliveryTable implements ReceivedEvent.Settler {
     List<ReceivedEvent> lost = new ArrayList<>(partition.held.values());
     lost.removeIf(delivery -> OffsetRanges.anyCovers(frame.getKeptList(), delivery));
     invalidate(lost);
+  }
+
+  /** Makes the delivery of a cancelled job stale. Its ack only frees its place in the window. */
+  synchronized void onCancelled(GroupStream stream, CancelledFrame frame) {
+    ReceivedEvent delivery = partition(stream, frame.getPartition()).held.get(frame.getOffset());
+    if (delivery != null) {
+      revoke(delivery, null);
+    }
   }
 
   private PartitionState partition(GroupStream stream, int index) {
@@ -502,7 +511,7 @@ final class DeliveryTable implements ReceivedEvent.Settler {
     }
     return CompletableFuture.failedFuture(
         delivery.isStale()
-            ? Errors.permanent(Code.STALE_EPOCH, delivery + " is stale and will be redelivered")
+            ? Errors.permanent(Code.STALE_EPOCH, delivery + " is stale, so it was not acked")
             : Errors.permanent(Code.FAILED_PRECONDITION, delivery + " is already settled"));
   }
 

@@ -26,7 +26,8 @@ public final class FakeDelivery {
     UNSETTLED,
     ACKED,
     NACKED,
-    PARKED
+    PARKED,
+    POSTPONED
   }
 
   private final ReceivedEvent delivery;
@@ -72,7 +73,7 @@ public final class FakeDelivery {
         .toList();
   }
 
-  /** Returns the delay of the nack. */
+  /** Returns the delay of the nack or postponement. */
   public synchronized Duration delay() {
     return Duration.ofMillis(nack.getDelayMs());
   }
@@ -104,7 +105,8 @@ public final class FakeDelivery {
     public void nack(ReceivedEvent nacked, NackFrame frame) {
       synchronized (FakeDelivery.this) {
         if (outcome == Outcome.UNSETTLED) {
-          outcome = frame.getPark() ? Outcome.PARKED : Outcome.NACKED;
+          Outcome retried = frame.getPostpone() ? Outcome.POSTPONED : Outcome.NACKED;
+          outcome = frame.getPark() ? Outcome.PARKED : retried;
           nack = frame;
         }
       }

@@ -154,6 +154,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
       case DELIVERIES -> onDeliveries(response.getDeliveries().getDeliveriesList());
       case ACK -> onAckAnswer(response.getAck());
       case EPOCH -> onEpoch(response.getEpoch());
+      case CANCELLED -> table.onCancelled(this, response.getCancelled());
       case SETTINGS -> {
         maxDeliveries = response.getSettings().getGroup().getSettings().getMaxDeliveries();
         isGroupPaused = response.getSettings().getGroup().getSettings().getPaused();

@@ -11,9 +11,9 @@ import weft.v1.Output;
 /**
  * One delivery of an event to a consumer group. It is thread-safe.
  *
- * <p>Its ack deadline is extended until it is settled by {@link #ack}, {@link #nack} or {@link
- * #park}. Only the first of these has an effect. A later ack with outputs or a result, which would
- * be dropped, throws {@code INVALID_ARGUMENT}.
+ * <p>Its ack deadline is extended until it is settled by {@link #ack}, {@link #nack}, {@link
+ * #postpone} or {@link #park}. Only the first of these has an effect. A later ack with outputs or a
+ * result, which would be dropped, throws {@code INVALID_ARGUMENT}.
  */
 public final class ReceivedEvent {
   private static final int RESULT_BYTES_MAX = 4096;
@@ -108,7 +108,7 @@ public final class ReceivedEvent {
     return attempt;
   }
 
-  /** Returns whether the delivery can no longer be settled, so that the event is redelivered. */
+  /** Returns whether the delivery is void, as after a crash, the timeout or a cancellation. */
   public boolean isStale() {
     return state == State.STALE;
   }
@@ -167,6 +167,12 @@ public final class ReceivedEvent {
   public void nack(Duration delay) {
     int delayMs = Errors.millis("delay", delay, 0, Integer.MAX_VALUE);
     settler().nack(this, NackFrame.newBuilder().setDelayMs(delayMs).build());
+  }
+
+  /** Has the event redelivered after a delay, without using an attempt. */
+  public void postpone(Duration delay) {
+    int delayMs = Errors.millis("delay", delay, 0, Integer.MAX_VALUE);
+    settler().nack(this, NackFrame.newBuilder().setDelayMs(delayMs).setPostpone(true).build());
   }
 
   /** Moves the event to the group's dead-letter topic, with a reason. */

@@ -18,6 +18,7 @@ import weft.v1.CancelDelayedEventResponse;
 import weft.v1.Condition;
 import weft.v1.Event;
 import weft.v1.EventsGrpc;
+import weft.v1.JobRequest;
 import weft.v1.ListDelayedEventsRequest;
 import weft.v1.ListDelayedEventsResponse;
 import weft.v1.ReplyEvent;
@@ -213,6 +214,22 @@ public final class WeftClient implements AutoCloseable {
 
   private <Q, R> CompletableFuture<R> call(MethodDescriptor<Q, R> method, Q request) {
     return UnaryCall.idempotent(connections, method, request, requestTimeoutMs()).start();
+  }
+
+  /** Names the job of a published event in a group. An {@code ACCEPTED} receipt names none. */
+  public JobHandle job(String topic, String group, PublishReceipt receipt) {
+    JobRequest.Builder job = JobRequest.newBuilder().setPartition(receipt.partition());
+    receipt.offset().ifPresent(job::setOffset);
+    receipt.ticket().ifPresent(job::setTicket);
+    return new JobHandle(this, topic, group, job);
+  }
+
+  /**
+   * Names a job by its event's source, which can be empty, and ID. Only delayed and recent events
+   * are found in this way.
+   */
+  public JobHandle jobWithId(String topic, String group, String source, String id) {
+    return new JobHandle(this, topic, group, JobRequest.newBuilder().setSource(source).setId(id));
   }
 
   /** Returns a builder for a producer with its own settings. */

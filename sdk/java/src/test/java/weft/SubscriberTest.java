@@ -285,6 +285,10 @@ public class SubscriberTest {
     FakeDelivery retried = FakeDelivery.of("orders", WeftEvent.of("", ""), 2);
     retried.delivery().nack(Duration.ofSeconds(retried.delivery().attempt()));
     assertEquals(Duration.ofSeconds(2), retried.delay());
+
+    FakeDelivery early = FakeDelivery.of(WeftEvent.of("", ""));
+    early.delivery().postpone(Duration.ofMinutes(1));
+    assertEquals(FakeDelivery.Outcome.POSTPONED, early.outcome());
   }
 
   @Test
