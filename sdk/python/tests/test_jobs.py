@@ -355,7 +355,9 @@ async def test_a_stale_job_on_a_thread_counts_as_finished_unless_it_may_have_giv
     job._started_at = time.monotonic() - 45
     state.late_acks.tick(job._started_at)
     state.abandon()
-    pool = _HandlerThreads(SimpleNamespace(post=asyncio.get_running_loop().call_soon_threadsafe), work, 1)
+    pool = _HandlerThreads(
+        SimpleNamespace(post=asyncio.get_running_loop().call_soon_threadsafe), work, 1, lambda _: None
+    )
     handling = asyncio.create_task(pool.handle(job))
     await asyncio.sleep(0)
     handling.cancel()

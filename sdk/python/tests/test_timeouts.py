@@ -91,3 +91,25 @@ def test_the_acks_of_a_blocking_handler_share_frames(
     consumer = blocking_client.consume("fast", "work")
     consumer.run(lambda job: job.offset == 999 and consumer.close())
     assert 0 < len(ack_frames) < 500
+
+
+def test_a_thread_that_takes_jobs_directly_settles_each_by_its_own_outcome(
+    blocking_client: weft.blocking.Client,
+) -> None:
+    runs: list[tuple[int, int]] = []
+
+    def work(job: weft.blocking.Delivery) -> None:
+        runs.append((job.offset, job.attempt))
+        if len(runs) == 1100:
+            consumer.close()
+        if job.offset % 10 == 0 and job.attempt == 1:
+            raise ValueError
+
+    blocking_client.create_topic("direct", partitions=1)
+    blocking_client.create_group("direct", "work", backoff=0.01)
+    for _ in range(1000):
+        blocking_client.send("direct", "")
+    consumer = blocking_client.consume("direct", "work")
+    consumer.run(work)
+    assert sorted(runs) == sorted([(n, 1) for n in range(1000)] + [(n, 2) for n in range(0, 1000, 10)])
+    assert blocking_client.describe_group("direct", "work").cursors[0].lag == 0

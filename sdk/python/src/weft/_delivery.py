@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Generator, Iterable
 from types import FrameType
 from typing import Any, NamedTuple
 
+from . import _tracing
 from ._arguments import to_bytes, to_millis
 from ._errors import ErrorCode, Retry, WeftError, invalid
 from ._events import StoredEvent
@@ -182,6 +183,9 @@ class Delivery(StoredEvent):
         self._state.nack(self, Nack(clean_reason(reason), park=True))
         self._is_answered = True
         return NO_CONFIRMATION
+
+    def _is_traced(self) -> bool:
+        return _tracing.uses_opentelemetry() or "traceparent" in self.proto.headers
 
     def _on_replied(self) -> None:
         self._is_replied = True

@@ -49,7 +49,7 @@ class DeliveryQueue:
         self._taken_at: float | None = None
         self._on_taken = on_taken
         self._waiting: deque[Delivery] = deque()
-        # The blocking API calls `take` and `pause` from the application's threads.
+        # The blocking API takes deliveries and pauses on the application's threads.
         self._lock = threading.Lock()
         self._available = Signal()
         self._yielded_at = 0.0
@@ -149,24 +149,40 @@ class DeliveryQueue:
 
     def take(self, now: float) -> Delivery | None:
         with self._lock:
-            if self._taken_at is not None:
-                self.prefetch.on_finished(1, now - self._taken_at, 1)
-                self._taken_at = None
-            while self._waiting and not (self.is_stopped or self.is_paused):
-                delivery = self._waiting.popleft()
-                if self._busy_keys and _ordering_key(delivery) in self._busy_keys:
-                    self._blocked.append(delivery)
-                elif not delivery.stale:
-                    delivery._started_at = now
-                    self._is_starved = False
-                    if not self._handlers:
-                        self._taken_at = now
-                    if self.prefetch.preferred:
-                        self.prefetch.on_started(delivery.topic)
-                    if self._on_taken:
-                        self._on_taken(delivery)
-                    return delivery
-            self._is_starved = True
+            return self._take(now)
+
+    def take_successor(self, finished: Delivery, now: float) -> Delivery | None:
+        """Replaces the delivery of a handler's call with the next one, unless either needs the event loop."""
+        with self._lock:
+            call = finished._handler_call
+            if not (call and self._waiting) or finished.stale or finished._is_traced() or self._waiting[0]._is_traced():
+                return None
+            if self._busy_keys or not (successor := self._take(now)):
+                return None
+            call[1][0] = successor
+            successor._handler_call = call
+            finished._handler_call = None
+            return successor
+
+    def _take(self, now: float) -> Delivery | None:
+        if self._taken_at is not None:
+            self.prefetch.on_finished(1, now - self._taken_at, 1)
+            self._taken_at = None
+        while self._waiting and not (self.is_stopped or self.is_paused):
+            delivery = self._waiting.popleft()
+            if self._busy_keys and _ordering_key(delivery) in self._busy_keys:
+                self._blocked.append(delivery)
+            elif not delivery.stale:
+                delivery._started_at = now
+                self._is_starved = False
+                if not self._handlers:
+                    self._taken_at = now
+                if self.prefetch.preferred:
+                    self.prefetch.on_started(delivery.topic)
+                if self._on_taken:
+                    self._on_taken(delivery)
+                return delivery
+        self._is_starved = True
         return None
 
     async def wait(self) -> None:
@@ -214,6 +230,7 @@ class DeliveryQueue:
         return []
 
     def on_stale(self, deliveries: list[Delivery]) -> None:
+        # This takes the lock, so no thread can replace these deliveries in its call afterwards.
         self.remove(lambda delivery: delivery.stale)
         self.changed.notify()
         running = [delivery for delivery in deliveries if delivery._handler_call]

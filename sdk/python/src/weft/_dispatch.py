@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, NamedTuple
 
-from . import _tracing
 from ._arguments import in_range, to_millis
 from ._delivery import Delivery, check_result, describe_failure, describe_position
 from ._delivery_queue import DeliveryQueue
@@ -128,6 +127,14 @@ class WorkerPool:
                 self.hung.add(worker)
                 self._start_worker()
 
+    def on_succeeded(self, delivery: Delivery, ended_at: float) -> None:
+        """Acks a delivery whose handler's thread has continued with another."""
+        delivery.ack()
+        seconds = ended_at - (delivery._started_at or 0.0)
+        self._queue.prefetch.on_finished(1, seconds, len(self.workers))
+        if self._on_processed:
+            self._on_processed(delivery.topic, seconds, None)
+
     def _start_worker(self) -> None:
         if not self._queue.is_stopped:
             worker = asyncio.create_task(self._work(), context=self._context.copy())
@@ -170,13 +177,14 @@ class WorkerPool:
         try:
             if self._batches:
                 failure = await self._process_batch(batch)
-            elif _tracing.uses_opentelemetry() or "traceparent" in first.proto.headers:
+            elif first._is_traced():
                 with first.trace():
                     await self._finish(first, await self._call(first))
             elif (result := await self._call(first)) is None:
-                first.ack()
+                # A handler's thread may have continued with other deliveries.
+                batch[0].ack()
             else:
-                await self._finish(first, result)
+                await self._finish(batch[0], result)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
             failure = error
             _nack_all(batch, error)
@@ -190,7 +198,7 @@ class WorkerPool:
             if stale:
                 self._queue.on_stale_handler_end(stale)
         if self._on_processed:
-            self._on_processed(first.topic, time.monotonic() - (first._started_at or 0.0), failure)
+            self._on_processed(batch[0].topic, time.monotonic() - (batch[0]._started_at or 0.0), failure)
         return not (stale or isinstance(failure, asyncio.CancelledError))
 
     async def _finish(self, delivery: Delivery, result: object) -> None:

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Self
 
@@ -22,6 +23,8 @@ from .._tasks import run_in_thread, spawn, within
 from ._loop_thread import LoopThread
 
 STALE_POLL_INTERVAL_S = 0.02
+# How long a handler's thread takes deliveries by itself. Under gevent, the event loop does not run meanwhile.
+TURN_S = 0.01
 
 
 def _remaining(deadline: float | None) -> float | None:
@@ -119,15 +122,28 @@ class Delivery(StoredEvent):
 
 Handler = Callable[[Delivery], object]
 BatchHandler = Callable[[list[Delivery]], object]
-_Job = tuple[contextvars.Context, Delivery | list[Delivery], asyncio.Future[object]]
+_TakeSuccessor = Callable[[_delivery.Delivery], _delivery.Delivery | None]
+
+
+@dataclass(slots=True)
+class _Job:
+    context: contextvars.Context
+    argument: Delivery | list[Delivery]
+    outcome: asyncio.Future[object]
+
+    def deliveries(self) -> list[Delivery]:
+        return self.argument if isinstance(self.argument, list) else [self.argument]
 
 
 class _HandlerThreads:
     """A pool of daemon threads, so that a stuck handler does not keep the process from exiting."""
 
-    def __init__(self, thread: LoopThread, handler: Callable[[Any], object], size: int) -> None:
+    def __init__(
+        self, thread: LoopThread, handler: Callable[[Any], object], size: int, take_successor: _TakeSuccessor
+    ) -> None:
         self._thread = thread
         self._handler = handler
+        self._take_successor = take_successor
         # gevent replaces this class, possibly after this module has been imported.
         self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self._running_count = 0
@@ -139,7 +155,8 @@ class _HandlerThreads:
         wrap = partial(Delivery, self._thread)
         argument = list(map(wrap, work)) if isinstance(work, list) else wrap(work)
         outcome: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-        self._jobs.put((contextvars.copy_context(), argument, outcome))
+        job = _Job(contextvars.copy_context(), argument, outcome)
+        self._jobs.put(job)
         self._running_count += 1
         if self._running_count > len(self.threads):
             # A hung handler has kept its thread.
@@ -150,7 +167,7 @@ class _HandlerThreads:
             # The thread still runs, so its key stays blocked.
             with suppress(Exception):
                 if await outcome is None:
-                    _keep_late_acks(argument if isinstance(argument, list) else [argument])
+                    _keep_late_acks(job.deliveries())
             raise
         finally:
             self._running_count -= 1
@@ -166,16 +183,26 @@ class _HandlerThreads:
 
     def _work(self) -> None:
         while job := self._jobs.get():
-            context, argument, outcome = job
-            for delivery in argument if isinstance(argument, list) else [argument]:
-                delivery._inner._thread_id = threading.get_ident()
             try:
-                self._thread.post(partial(_complete, outcome, context.run(self._handler, argument), None))
+                self._thread.post(partial(_complete, job.outcome, self._take_turn(job), None))
             except BaseException as error:  # noqa: BLE001
                 # Futures reject StopIteration, and SystemExit would stop the event loop.
                 if isinstance(error, StopIteration) or not isinstance(error, Exception):
                     error = RuntimeError(f"the handler raised {type(error).__name__}({_delivery.text_of(error)})")
-                self._thread.post(partial(_complete, outcome, None, error))
+                self._thread.post(partial(_complete, job.outcome, None, error))
+
+    def _take_turn(self, job: _Job) -> object:
+        """Runs a job. After a short one, takes the next directly, because a turn of the event loop would cost more."""
+        ends_at = time.monotonic() + TURN_S
+        while True:
+            for delivery in job.deliveries():
+                delivery._inner._thread_id = threading.get_ident()
+            result = job.context.copy().run(self._handler, job.argument)
+            if result is not None or isinstance(job.argument, list) or time.monotonic() >= ends_at:
+                return result
+            if (successor := self._take_successor(job.argument._inner)) is None:
+                return None
+            job.argument = Delivery(self._thread, successor)
 
 
 def _keep_late_acks(finished: list[Delivery]) -> None:
@@ -262,6 +289,8 @@ class Consumer:
         if self._thread.is_inherited():
             return
         if self._pool and threading.current_thread() in self._pool.threads:
+            # This thread could otherwise take another delivery first.
+            self._inner._queue.is_stopped = True
             self._thread.post(partial(self._inner._begin_close, timeout))
         else:
             self._thread.run(lambda: self._inner.close(timeout))
@@ -278,7 +307,7 @@ class Consumer:
         check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             raise TypeError("the handler must not be an `async def` function; for those, use weft.connect")
-        pool = _HandlerThreads(self._thread, handler, self._inner._concurrency)
+        pool = _HandlerThreads(self._thread, handler, self._inner._concurrency, self._take_successor)
         self._pool = self._pool or pool
         try:
             # The loop's thread cannot set a signal handler.
@@ -289,6 +318,13 @@ class Consumer:
             raise
         finally:
             pool.stop()
+
+    def _take_successor(self, finished: _delivery.Delivery) -> _delivery.Delivery | None:
+        assert self._inner._pool
+        now = time.monotonic()
+        if successor := self._inner._queue.take_successor(finished, now):
+            self._thread.post(partial(self._inner._pool.on_succeeded, finished, now))
+        return successor
 
     def _next(self, deadline: float | None) -> Delivery | None:
         self._thread.check_process()
