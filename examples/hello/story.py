@@ -6,7 +6,8 @@ def tell(story):
     ports = [story.port + 90, story.port + 91]
     servers = [story.serve(f"python3 server.py {port}") for port in ports]
     for port in ports:
-        story.run(f"weft service register thrift:HelloService --address 127.0.0.1:{port}", "it is healthy")
+        pooled = "--metadata thrift-connections=pooled"
+        story.run(f"weft service register thrift:HelloService --address 127.0.0.1:{port} {pooled}", "it is healthy")
 
     story.say("Both clients can call the service through any node.")
     for node in story.nodes:

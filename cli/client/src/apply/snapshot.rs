@@ -266,7 +266,9 @@ impl Loader<'_> {
                     .push(format!("the descriptors of {} are omitted: reading them needs `call`", service.name));
             }
             if is_included && !self.scope.is_export() && service.instances > 0 {
-                for v1::Instance { id, address, metadata, .. } in services.describe(&service.name).await?.instances {
+                for v1::Instance { id, address, metadata, thrift, .. } in
+                    services.describe(&service.name).await?.instances
+                {
                     self.state.next_instance_id = self.state.next_instance_id.max(id.saturating_add(1));
                     self.state.instances.push(InstanceRecord {
                         id,
@@ -274,6 +276,7 @@ impl Loader<'_> {
                         service: service.name.clone(),
                         address,
                         metadata,
+                        thrift,
                         ..InstanceRecord::default()
                     });
                 }
@@ -292,6 +295,7 @@ impl Loader<'_> {
                 timeout_ms: service.timeout_ms,
                 policies: service.policies,
                 retained: service.retained,
+                thrift_sessions: service.thrift_sessions,
                 ..ServiceRecord::default()
             });
         }

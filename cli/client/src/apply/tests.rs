@@ -90,6 +90,20 @@ fn an_export_reproduces_the_file_and_a_second_apply_changes_nothing() {
 }
 
 #[test]
+fn an_export_keeps_the_mode_of_a_thrift_service() {
+    const ENTRY: &str = "[[services]]\nname = \"thrift:Stock\"\n";
+    let pooled = format!("{ENTRY}thrift_pooled = true\n");
+    let mut cluster = Cluster::with(ENTRY);
+    assert_eq!(cluster.export("default"), ENTRY);
+    cluster.apply(&pooled).unwrap();
+    assert_eq!(cluster.apply(ENTRY), Ok(String::new()), "an omitted mode stays");
+
+    let copy = Cluster::with(&cluster.export("default"));
+    assert!(!copy.registry.service("", "thrift:Stock").unwrap().record().thrift_sessions);
+    assert_eq!(copy.export("default"), pooled);
+}
+
+#[test]
 fn an_export_omits_a_schedule_whose_event_is_hidden() {
     let mut state = Cluster::with(ALL_KINDS).registry.to_proto();
     let mut schedules = state.schedules.iter_mut().filter_map(|record| record.schedule.as_mut());

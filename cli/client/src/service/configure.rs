@@ -69,7 +69,7 @@ pub(super) async fn run(
         request.set_idempotent_methods = true;
     }
 
-    let service = policy::update(client, request).await?;
+    let service = client.services().update(request).await?;
     if is_implied {
         warnings.push(format!("service {name} did not exist, so it was created without instances"));
     }

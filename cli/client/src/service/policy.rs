@@ -4,11 +4,10 @@ use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::Value;
 use weft_cli_base::args::{PolicyFlags, PolicySection, Switch};
 use weft_cli_base::failure::Failure;
-use weft_cluster_registry::registry::names::THRIFT;
 use weft_cluster_routing::route::describe_policy;
 use weft_sdk::{
-    CircuitBreaker, Client, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, KeyOwnership, OutlierDetection,
-    Policy, RetryPolicy, Service, ZonePreference,
+    CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, KeyOwnership, OutlierDetection, Policy,
+    RetryPolicy, ZonePreference,
 };
 
 /// Adds the changes that the flags ask for to a request. With `--method`, the request's timeout moves to that method.
@@ -161,29 +160,6 @@ fn section_field(section: PolicySection) -> &'static str {
     }
 }
 
-/// Sends a change. Warns if it ends the sessions of a Thrift service.
-pub(super) async fn update(client: &Client, request: ConfigureServiceRequest) -> Result<Service, weft_sdk::Error> {
-    let name = request.service.clone();
-    let had_sessions = has_thrift_sessions(client, &name).await;
-    let service = client.services().update(request).await?;
-    if had_sessions && !service.thrift_sessions {
-        eprintln!(
-            "weft: warning: each call to {name} is now balanced on its own; if its servers keep a login or other state on a \
-             connection, register them with --metadata thrift-connections=session"
-        );
-    }
-    Ok(service)
-}
-
-async fn has_thrift_sessions(client: &Client, service: &str) -> bool {
-    service.starts_with(THRIFT)
-        && client
-            .services()
-            .describe(service)
-            .await
-            .is_ok_and(|found| found.service.unwrap_or_default().thrift_sessions)
-}
-
 /// Returns one line for each section of each policy.
 pub(super) fn lines(policies: &[Policy]) -> Vec<String> {
     let now_ms = jiff::Timestamp::now().as_millisecond();
@@ -216,6 +192,7 @@ mod tests {
     use serde_json::json;
     use weft_cluster_registry::registry::check_service_settings;
     use weft_sdk::Balance;
+    use weft_sdk::Service;
 
     use super::*;
 

@@ -74,7 +74,7 @@ impl SectionChange {
             allow_empty_subsets: self.allow_empty_subsets,
             ..ConfigureServiceRequest::default()
         };
-        let service = policy::update(client, request).await?;
+        let service = client.services().update(request).await?;
         let mut lines = policy::lines(&service.policies);
         let suffix = if lines.is_empty() { ": no policies" } else { "" };
         lines.insert(0, format!("configured {}{suffix}", service.name));

@@ -276,6 +276,23 @@ fn names_public_routes_until_the_proxies_are_listed() {
 }
 
 #[test]
+fn names_public_routes_that_overlap_in_two_namespaces() {
+    let mut state = unaffected();
+    for (namespace, route) in
+        [("shop", "a.example"), ("ads", "a.example/ads"), ("ads", "b.example"), ("shop", "c.example")]
+    {
+        let policies = vec![Policy { public: true, ..Policy::default() }];
+        let grpc_services = vec![format!("http://{route}")];
+        let service = Service { namespace: namespace.into(), grpc_services, policies, ..Service::default() };
+        add(&mut state.services, (service, Vec::new()));
+    }
+    state.expect(&[
+        "overlapping routes: route http://a.example of namespace shop",
+        "overlapping routes: route http://a.example/ads of namespace ads",
+    ]);
+}
+
+#[test]
 fn names_the_agents_whose_clients_leave_the_default_namespace() {
     let mut state = unaffected();
     state.service("tcp:db", Policy::default(), &["weft.grants=true"]);

@@ -157,6 +157,33 @@ pub fn http_route(host: &str, path: &str) -> String {
     route
 }
 
+/// Returns whether one request can match both of two canonical routes.
+pub fn routes_overlap(one: &str, other: &str) -> bool {
+    let (one_host, one_path) = host_and_path(one);
+    let (other_host, other_path) = host_and_path(other);
+    (covers_host(one_host, other_host) || covers_host(other_host, one_host))
+        && (covers_path(one_path, other_path) || covers_path(other_path, one_path))
+}
+
+/// Splits a route. A host with a final dot is the same host.
+fn host_and_path(route: &str) -> (&str, &str) {
+    let rest = route.trim_start_matches("http://");
+    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    (host.trim_end_matches('.'), path)
+}
+
+/// A wildcard stands for one label.
+fn covers_host(pattern: &str, host: &str) -> bool {
+    match pattern.strip_prefix("*.") {
+        Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
+        None => pattern == ANY_HOST || pattern == host,
+    }
+}
+
+fn covers_path(prefix: &str, path: &str) -> bool {
+    path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
 /// Whether a path is reserved for the node. A service can use it only under its own host name.
 pub fn is_own_path(path: &str) -> bool {
     matches!(path, "" | "/" | "/v1") || path.starts_with("/v1/")

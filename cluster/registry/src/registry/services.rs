@@ -215,6 +215,9 @@ impl State {
                 record.grpc_services.push(grpc_service);
             }
         }
+        if let Some(known) = known {
+            self.check_public_routes(known.record(), &record)?;
+        }
         instance.namespace = namespace;
         instance.service = name;
         instance.registered_ms = self.log_time.0;

@@ -1,11 +1,11 @@
 //! How the clients of a Thrift service use its connections, and the settings that sessions exclude.
 //!
 //! A new service has sessions, because its servers may keep a login on a connection. A registration that names a mode changes that, and
-//! so does a setting that needs each call to be balanced.
+//! so does balancing by key. Other settings that need each call to be balanced change it only while the service has no instances.
 
 use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
-use weft_proto::v1::{Balance, Error, Policy};
+use weft_proto::v1::{Balance, Error, Policy, ThriftTransport};
 
 use super::apply::{failed_precondition, invalid};
 use super::names::{THRIFT, shown};
@@ -86,6 +86,25 @@ impl State {
         (is_new || record.thrift_sessions) && !balances_calls
     }
 
+    /// Rejects a change that would end the sessions of running servers as a side effect.
+    pub(super) fn check_sessions_kept(&self, before: &Service, after: &ServiceRecord) -> Result<(), Error> {
+        let ends_sessions = before.record().thrift_sessions && !after.thrift_sessions;
+        if !ends_sessions
+            || self.instances_of(before).all(|instance| is_over_http(instance))
+            || matches!(after.balance(), Balance::Keyed | Balance::Owned)
+            || !self.supports(Feature::DefaultThriftSessions)
+        {
+            return Ok(());
+        }
+        let reason =
+            reason_for_pooling(after).unwrap_or("keys and idempotent methods apply to calls that are balanced");
+        Err(failed_precondition(format!(
+            "{} has sessions, but {reason}, so its clients would lose their logins: if its servers keep no state on a \
+             connection, first register one with the metadata {KEY}=pooled",
+            after.name
+        )))
+    }
+
     /// Rejects settings that need pooled connections, if one of `instances` is registered for sessions.
     pub(super) fn check_thrift_sessions<'a>(
         &self,
@@ -110,6 +129,14 @@ impl State {
 
 fn is_for_sessions(instance: &InstanceRecord) -> bool {
     ThriftConnections::of(THRIFT, instance) == Ok(ThriftConnections::Session)
+}
+
+/// An HTTP server never has sessions.
+fn is_over_http(instance: &InstanceRecord) -> bool {
+    instance
+        .thrift
+        .as_ref()
+        .is_some_and(|it| matches!(it.transport(), ThriftTransport::Http | ThriftTransport::HeaderHttp))
 }
 
 fn reason_for_pooling(service: &ServiceRecord) -> Option<&'static str> {

@@ -22,6 +22,12 @@ pub(super) const RULES: &[Rule] = &[
         find: Some(public_routes),
     },
     Rule {
+        about: "overlapping routes",
+        effect: "one namespace can get the visitors of another through these public routes, which stay, but cannot be made public again",
+        remedy: "change one of the routes, or define them with `weft apply --force`",
+        find: Some(overlapping_routes),
+    },
+    Rule {
         about: "local addresses",
         effect: "only a cluster administrator, or a client on the node's machine, can register or bind these addresses again",
         remedy: "register them from that machine, or use an address that other machines can reach",
@@ -112,6 +118,23 @@ fn public_routes(state: &ClusterState) -> Affected {
         return Ok(Vec::new());
     }
     Ok([vec![settings.describe("api.trusted_proxies")], services].concat())
+}
+
+fn overlapping_routes(state: &ClusterState) -> Affected {
+    let mut routes: Vec<(&str, &str)> = Vec::new();
+    for (service, _) in state.services.as_ref()? {
+        if service.policies.iter().any(|policy| policy.public) {
+            routes.extend(service.grpc_services.iter().map(|route| (&*service.namespace, &**route)));
+        }
+    }
+
+    let mut objects = Vec::new();
+    for (namespace, route) in &routes {
+        if routes.iter().any(|(other, taken)| other != namespace && names::routes_overlap(route, taken)) {
+            objects.push(format!("route {route} of namespace {namespace}"));
+        }
+    }
+    Ok(objects)
 }
 
 fn local_addresses(state: &ClusterState) -> Affected {

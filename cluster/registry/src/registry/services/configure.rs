@@ -94,9 +94,10 @@ impl State {
         self.check_slots_total(&record)?;
         self.check_thrift_sessions(&record, known.iter().flat_map(|it| self.instances_of(it)).map(|it| &**it))?;
         self.check_alias_holders(&record)?;
-        // A restore creates services as they were.
-        if known.is_some() {
+        // A restore, service discovery and `weft apply --force` store a whole definition as it is.
+        if !command.allow_empty_subsets || command.policy.is_some() {
             self.check_public_routes(&previous, &record)?;
+            known.map_or(Ok(()), |known| self.check_sessions_kept(known, &record))?;
         }
         let has_new_names = known.is_none() || command.set_routes || !command.grpc_services.is_empty();
         if has_new_names {

@@ -104,21 +104,26 @@ impl State {
         namespaces.into_iter()
     }
 
-    /// Checks that a change of a service makes no route public that is already public in another namespace.
+    /// Checks that a change of a service makes no route public that overlaps a public route of another namespace.
     ///
     /// A tenant chooses its routes, so an administrator who exposes them can be unaware of that.
     pub(super) fn check_public_routes(&self, before: &ServiceRecord, after: &ServiceRecord) -> Result<(), Error> {
         if !is_exposed(after) || !self.supports(Feature::ExclusivePublicRoutes) {
             return Ok(());
         }
+        let others = self.destinations.public.iter().filter(|(namespace, _)| *namespace != after.namespace);
+        let others = others.filter_map(|(namespace, name)| self.service(namespace, name));
         // The first lookup name is the service's own.
         let routes = after.grpc_services.iter().skip(1);
         for route in routes.filter(|route| !is_exposed(before) || !before.grpc_services.contains(route)) {
-            let others = self.public_namespaces().filter(|namespace| *namespace != after.namespace);
-            let mut holders = others.filter_map(|namespace| Some(self.service_of_grpc(namespace, route)?.record()));
-            if let Some(ServiceRecord { namespace, name, .. }) = holders.find(|holder| is_exposed(holder)) {
+            for other in others.clone() {
+                let Some(taken) = other.http_routes().iter().find(|it| names::routes_overlap(route, it)) else {
+                    continue;
+                };
+                let ServiceRecord { namespace, name, .. } = other.record();
                 return Err(failed_precondition(format!(
-                    "the route {route:?} is public for service {name:?} of namespace {namespace}: change the route of one of them"
+                    "the route {route:?} overlaps {taken:?}, which is public for service {name:?} of namespace {namespace}, so one \
+                     would get the other's visitors: change a route, or share it with `weft apply --force`"
                 )));
             }
         }

@@ -1,7 +1,7 @@
 //! Tests of aliases and public routes.
 
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{ConfigureService, PutInstance};
+use weft_proto::internal::v1::{ConfigureService, InstanceRecord, NodeRecord, PutInstance, RegistryState};
 use weft_proto::v1::Permission;
 
 use super::*;
@@ -113,14 +113,17 @@ fn settings_keep_their_bytes() {
     assert_eq!(prost::Message::encode_to_vec(&policy), b"\x82\x01\x03a:1\x88\x01\x01\x90\x01\x01");
 }
 
-#[test]
-fn a_route_is_public_in_one_namespace() {
-    let routed = |namespace: &str, route: &str, public| ConfigureService {
+fn routed(namespace: &str, route: &str, public: bool) -> ConfigureService {
+    ConfigureService {
         routes: vec![route.into()],
         set_routes: true,
         timeout_ms: Some(1_000),
         ..with_policy(namespace, "http:web", Policy { public, ..Policy::default() })
-    };
+    }
+}
+
+#[test]
+fn a_route_is_public_in_one_namespace() {
     let level = Feature::ExclusivePublicRoutes.level();
     for (level, is_rejected) in [(level - 1, false), (level, true)] {
         let mut state = State { level, ..State::default() };
@@ -130,4 +133,47 @@ fn a_route_is_public_in_one_namespace() {
         state.configure_service(&routed("ads", "http://ads.example", true)).expect("another route");
         state.configure_service(&routed("shop", "http://shop.example", true)).expect("nothing changes");
     }
+}
+
+#[test]
+fn no_request_matches_public_routes_of_two_namespaces() {
+    for (one, other, overlaps) in [
+        ("shop.example", "shop.example/login", true),
+        ("shop.example/a", "shop.example./a/b", true),
+        ("shop.example/a", "shop.example/ab", false),
+        ("shop.example/a", "ads.example/a", false),
+        ("*/site", "shop.example", true),
+        ("*/site", "shop.example/cart", false),
+        ("*.shop.example", "pay.shop.example/card", true),
+        ("*.shop.example", "*.shop.example/card", true),
+        ("*.shop.example", "shop.example", false),
+        ("*.shop.example", "*.eu.shop.example", false),
+    ] {
+        for (first, second) in [(one, other), (other, one)] {
+            let mut state = State { level: Feature::ExclusivePublicRoutes.level(), ..State::default() };
+            state.configure_service(&routed("shop", &format!("http://{first}"), true)).expect("the route is free");
+            let rival = routed("ads", &format!("http://{second}"), true);
+            assert_eq!(state.configure_service(&rival).is_err(), overlaps, "{second} after {first}");
+            state.configure_service(&ConfigureService { allow_empty_subsets: true, ..rival }).expect("a restore");
+        }
+    }
+}
+
+#[test]
+fn a_registration_adds_no_overlapping_route_to_a_public_service() {
+    let nodes = vec![NodeRecord { id: 1, name: "n1".into(), registry_replica_id: 1, ..NodeRecord::default() }];
+    let level = Feature::ExclusivePublicRoutes.level();
+    let stored = RegistryState { cluster_id: 7, shards_total: 1, nodes, level, ..RegistryState::default() };
+    let mut state = State::from_proto(stored).expect("a good state");
+    state.configure_service(&routed("shop", "http://shop.example", true)).expect("the route is free");
+    state.configure_service(&routed("ads", "http://ads.example", true)).expect("another route");
+
+    let put = |route: &str| PutInstance {
+        namespace: "ads".into(),
+        service: "http:web".into(),
+        grpc_services: vec![route.into()],
+        instance: Some(InstanceRecord { home: 1, address: "h:80".into(), ..InstanceRecord::default() }),
+    };
+    assert!(state.put_instance(&put("http://shop.example/login")).is_err_and(|it| it.message.contains("overlaps")));
+    state.put_instance(&put("http://ads.example/login")).expect("its own host");
 }

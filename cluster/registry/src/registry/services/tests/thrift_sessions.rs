@@ -48,13 +48,26 @@ fn has_sessions(log: &Log) -> bool {
 
 #[test]
 fn a_new_service_has_sessions_until_balancing_per_call_is_declared() {
-    for declaration in [register("pooled"), register("shared"), configure(Balance::Unspecified, Vec::new())] {
+    for declaration in [register("pooled"), register("shared"), configure(Balance::Keyed, Vec::new())] {
         let mut log = Log::bootstrapped_at(7);
         log.put(STORE, &[], "h:2");
         assert!(has_sessions(&log));
         log.ok(declaration);
         log.put(STORE, &[], "h:1");
         assert!(!has_sessions(&log), "a registration without a mode changes nothing");
+    }
+}
+
+#[test]
+fn a_setting_does_not_end_the_sessions_of_running_servers() {
+    let retry = Policy { retry: Some(RetryPolicy { attempts_max: 3, ..Default::default() }), ..Policy::default() };
+    for settings in [configure(Balance::Unspecified, Vec::new()), configure(Balance::RoundRobin, vec![retry])] {
+        let mut log = Log::bootstrapped_at(7);
+        log.put(STORE, &[], "h:2");
+        log.refused(settings.clone(), ErrorCode::FailedPrecondition, "thrift-connections=pooled");
+        assert!(has_sessions(&log));
+        log.ok(register("pooled"));
+        log.ok(settings);
     }
 }
 
