@@ -26,7 +26,7 @@ AGENTS = {
 ROLES = {
     "app": "--allow serve --service http:web --service rpc",
     "db": "--allow serve --service tcp:redis --service tcp:pg",
-    "front": "--allow call --allow publish --allow subscribe",
+    "front": "--allow call --allow publish --allow subscribe --group stage --group workers",
 }
 # Makes resident memory follow the live allocations: glibc fills each one, and unmaps large ones. Otherwise the preallocated queues of
 # each replica become resident over minutes, and stay so after it has moved.

@@ -23,3 +23,6 @@ mod version;
 pub use backoff::Backoff;
 pub use feature::{FEATURE_LEVEL, Feature, SERVING_LEVEL_MIN};
 pub use version::{set_version, version, version_with_commit};
+
+/// The owner that a restore names to create a consumer group without one.
+pub const NO_GROUP_OWNER: &str = "*";

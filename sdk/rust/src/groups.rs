@@ -125,16 +125,28 @@ impl Groups {
         start: StartAt,
         settings: GroupSettings,
     ) -> Result<Group, Error> {
-        self.create_for("", topic, group, start, settings).await
+        self.send_create("", topic, group, start, settings).await
     }
 
     /// Like [`Groups::create`], for a group that belongs to the principal `owner`. The owner is ignored unless the caller administers
-    /// the topic.
+    /// the topic. If it is empty, as for a group of release 0.6, every subscriber can join the group until a role names it.
     ///
     /// # Errors
     ///
     /// As for [`Groups::create`].
     pub async fn create_for(
+        &self,
+        owner: &str,
+        topic: &str,
+        group: &str,
+        start: StartAt,
+        settings: GroupSettings,
+    ) -> Result<Group, Error> {
+        let owner = if owner.is_empty() { weft_common::NO_GROUP_OWNER } else { owner };
+        self.send_create(owner, topic, group, start, settings).await
+    }
+
+    async fn send_create(
         &self,
         owner: &str,
         topic: &str,

@@ -210,7 +210,7 @@ impl State {
         // The session of a single event records the original's position, so a resend gets it even after the window.
         if batch.count() == 1
             && append.elsewhere.is_empty()
-            && let Some(first) = self.seen.get(id, ids[0].key)
+            && let Some(first) = self.seen.get(id, &ids[0])
         {
             return Ok((self.store_nothing(append, first, 1, &[]), Vec::new()));
         }
@@ -290,7 +290,7 @@ impl State {
         }
         for event in ids {
             let offset = Offset(stored.base_offset.0 + u64::from(event.index));
-            self.seen.remember(id, event.key, FirstAppend { offset, ..first });
+            self.seen.remember(id, event.seen_key(), FirstAppend { offset, ..first });
             if event.replaces {
                 self.delayed.end_by_id(id, event.key, TicketEnd::Delivered(offset));
             }
@@ -394,7 +394,11 @@ impl State {
         let first = FirstAppend { offset, epoch: Epoch(at.term), ticket: Some(ticket), at: log_time };
         self.use_sequences(append, first, removed);
         for event in ids {
-            self.seen.remember(id, event.key, FirstAppend { ticket: Some(ticket + u64::from(event.index)), ..first });
+            self.seen.remember(
+                id,
+                event.seen_key(),
+                FirstAppend { ticket: Some(ticket + u64::from(event.index)), ..first },
+            );
         }
         if append.indexes_delayed {
             self.index_delayed(id, ids, ticket);

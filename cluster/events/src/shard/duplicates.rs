@@ -13,7 +13,7 @@ impl State {
     pub fn find_ids(&self, id: PartitionId, ids: &[EventId], now: Millis) -> Vec<DuplicateEvent> {
         let window_ms = self.partition(id).map_or(0, Partition::dedup_window_ms);
         let find = |event: &EventId| {
-            let first = self.seen.find(id, event.key, now, window_ms)?;
+            let first = self.seen.find(id, event, now, window_ms)?;
             Some(DuplicateEvent { index: event.index, receipt: Some(first.receipt(id)) })
         };
         ids.iter().filter_map(find).collect()
@@ -26,7 +26,7 @@ impl State {
         let mut indexes = Vec::new();
         for event in ids {
             let is_repeated = !in_batch.insert(event.key)
-                || self.seen.find(id, event.key, self.log_time, window_ms).is_some()
+                || self.seen.find(id, event, self.log_time, window_ms).is_some()
                 || at_index(elsewhere, event.index).is_some();
             if is_repeated && !event.replaces {
                 indexes.push(event.index);
@@ -48,7 +48,7 @@ impl State {
                 return duplicate.clone();
             }
             let position = ids.binary_search_by_key(&index, |event| event.index).ok();
-            let receipt = match position.and_then(|position| self.seen.get(id, ids[position].key)) {
+            let receipt = match position.and_then(|position| self.seen.get(id, &ids[position])) {
                 Some(first) => first.receipt(id),
                 None => receipt_without_position(id),
             };

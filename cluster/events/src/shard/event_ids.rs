@@ -5,7 +5,7 @@ use prost::Message;
 use weft_batch::{Batch, BatchError, Compression, REPLACE};
 use weft_proto::internal::v1::BatchIds;
 use weft_proto::v1::Event;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 /// The ID of one event of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub struct EventId {
     pub index: u32,
     /// See [`deduplication_key`].
     pub key: u128,
+    /// See [`publisher_hash`]. 0 if the ID belongs to all publishers.
+    pub publisher: u64,
     /// The event is delayed, and replaces the waiting events with its ID.
     pub replaces: bool,
 }
@@ -33,7 +35,17 @@ pub fn deduplication_key(source: &str, id: &str) -> u128 {
     xxh3_128(&[&(source.len() as u64).to_le_bytes(), source.as_bytes(), id.as_bytes()].concat())
 }
 
+/// Returns the hash by which a shard tells the IDs of one identity from those of another.
+pub fn publisher_hash(identity: &str) -> u64 {
+    xxh3_64(identity.as_bytes())
+}
+
 impl EventId {
+    /// Returns the key under which a shard remembers the ID. Its upper half is that of `key`.
+    pub(super) fn seen_key(&self) -> u128 {
+        self.key ^ u128::from(self.publisher)
+    }
+
     /// Returns the IDs of a batch's events, in order.
     ///
     /// # Errors
@@ -50,7 +62,7 @@ impl EventId {
                 continue;
             }
             let replaces = is_delayed && Event::decode(record).is_ok_and(|event| event.headers.contains_key(REPLACE));
-            ids.push(EventId { index, key: deduplication_key(&name.source, &name.id), replaces });
+            ids.push(EventId { index, key: deduplication_key(&name.source, &name.id), publisher: 0, replaces });
         }
         Ok(ids)
     }
@@ -64,13 +76,14 @@ impl EventId {
         }
     }
 
-    /// Encodes IDs that are in the order of their events.
+    /// Encodes the IDs of one publisher, which are in the order of their events.
     pub fn to_proto(ids: &[EventId]) -> BatchIds {
         BatchIds {
             indexes: ids.iter().map(|id| id.index).collect(),
             keys: ids.iter().flat_map(|id| id.key.to_le_bytes()).collect(),
             replacing: ids.iter().filter(|id| id.replaces).map(|id| id.index).collect(),
             elsewhere: Vec::new(),
+            publisher: ids.first().map_or(0, |id| id.publisher),
         }
     }
 
@@ -83,6 +96,7 @@ impl EventId {
         let decode = |(&index, key): (&u32, &[u8; 16])| EventId {
             index,
             key: u128::from_le_bytes(*key),
+            publisher: ids.publisher,
             replaces: ids.replacing.binary_search(&index).is_ok(),
         };
         is_valid.then(|| ids.indexes.iter().zip(keys).map(decode).collect())

@@ -92,7 +92,7 @@ pub use awaited::{
 };
 pub use cursor::{CURSOR_RANGES_MAX, Cursor};
 pub use delayed::{DELAY_MS_MAX, DELAYED_EVENTS_MAX, DelayedEvents, DueEvent, Ticket, TicketEnd, is_bucket};
-pub use event_ids::{EventId, deduplication_key};
+pub use event_ids::{EventId, deduplication_key, publisher_hash};
 pub use job_ends::{JOB_ENDS_MAX, JobEnds};
 pub use outbox::{OUTBOX_RECORDS_MAX, Outbox, is_shard, producer};
 pub use outcome::{AppendResult, Outcome, Refusal, StoredBatch, TrimmedPartition};

@@ -6,7 +6,7 @@ use weft_cluster_base::ids::{Epoch, Millis, Offset, PartitionId, TopicId};
 use weft_proto::internal::v1::SeenId;
 use weft_proto::v1::{Ack, ErrorCode, Receipt};
 
-use super::Refusal;
+use super::{EventId, Refusal};
 
 /// The number of IDs, over all topics, at which a shard rejects further ones. Each takes about 100 bytes.
 pub const SEEN_IDS_MAX: usize = 2_000_000;
@@ -22,7 +22,7 @@ const SWEEP_MS: i64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct SeenIds {
-    /// Keyed by the hash of (source, id), so that memory use does not depend on their length. No inner map is empty.
+    /// Keyed by [`EventId::seen_key`], so that memory use does not depend on the length of IDs. No inner map is empty.
     partitions: BTreeMap<PartitionId, BTreeMap<u128, FirstAppend>>,
     len: usize,
     /// The order of eviction. `None` once the shard keeps each ID for its window.
@@ -84,14 +84,18 @@ impl SeenIds {
         self.by_age = None;
     }
 
-    /// Returns where an event with this key was stored, even if its window has just ended.
-    pub(super) fn get(&self, id: PartitionId, key: u128) -> Option<FirstAppend> {
-        self.partitions.get(&id)?.get(&key).copied()
+    /// Returns where an event with this ID was last stored, even if its window has just ended.
+    ///
+    /// An ID that was restored, or stored without access control, has no publisher and matches that of any.
+    pub(super) fn get(&self, id: PartitionId, event: &EventId) -> Option<FirstAppend> {
+        let ids = self.partitions.get(&id)?;
+        let shared = if event.publisher == 0 { None } else { ids.get(&event.key) };
+        shared.into_iter().chain(ids.get(&event.seen_key())).max_by_key(|seen| seen.at).copied()
     }
 
-    /// Returns where an event with this key was stored, if that was within the last `window_ms`.
-    pub(super) fn find(&self, id: PartitionId, key: u128, now: Millis, window_ms: u32) -> Option<FirstAppend> {
-        self.get(id, key).filter(|seen| seen.is_within(window_ms, now))
+    /// Returns where an event with this ID was stored, if that was within the last `window_ms`.
+    pub(super) fn find(&self, id: PartitionId, event: &EventId, now: Millis, window_ms: u32) -> Option<FirstAppend> {
+        self.get(id, event).filter(|seen| seen.is_within(window_ms, now))
     }
 
     /// If the table is full and evicts, returns the partition and time of the ID that is evicted next.
@@ -172,7 +176,8 @@ impl SeenIds {
 
     /// Forgets an ID, unless it belongs to another event than the one with `ticket`.
     pub(super) fn forget_ticket(&mut self, id: PartitionId, key: u128, ticket: u64) {
-        self.forget(id, key..=key, |seen| seen.ticket == Some(ticket));
+        let publishers = u128::from(u64::MAX);
+        self.forget(id, (key & !publishers)..=(key | publishers), |seen| seen.ticket == Some(ticket));
     }
 
     fn partitions_where(&self, is_selected: impl Fn(&PartitionId) -> bool) -> Vec<PartitionId> {

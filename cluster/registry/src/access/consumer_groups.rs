@@ -1,7 +1,7 @@
 //! Who may use a consumer group, among the callers that may subscribe to its topic.
 //!
-//! A group belongs to its creator. Anybody else needs `admin` on the topic, or a role that names the group. A group without an owner,
-//! or one that does not exist yet, can be joined by every subscriber until a role names it.
+//! A group belongs to its creator. Anybody else needs `admin` on the topic, or a role that names the group. A group that does not
+//! exist yet, or is from below feature level 7 and so has no owner, can be joined by every subscriber until a role names it.
 
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::{ANONYMOUS, Caller, Credential};
@@ -11,6 +11,7 @@ use weft_proto::internal::v1::{GroupRecord, TopicRecord};
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 use super::{Resource, allows, fits, groups, permits, roles};
+use crate::registry::ADMIN;
 use crate::registry::names::shown;
 use crate::view::ClusterView;
 
@@ -46,11 +47,17 @@ impl<'a> GroupRequest<'a> {
     }
 }
 
-/// Returns the owner to store for a group that `caller` creates on `topic`, or an empty string. An administrator creates groups
-/// for others, so those have none.
-pub fn new_group_owner(view: &ClusterView, caller: &Caller, topic: Resource<'_>) -> String {
-    let is_owned = view.registry.supports(Feature::GroupOwners) && !permits(view, caller, Permission::Admin, topic);
-    if is_owned { caller.principal.to_string() } else { String::new() }
+/// Returns the owner to store for a group that `caller` creates. It is empty below feature level 7.
+///
+/// Without access control the creator is unknown, so the group is the administrator's once the cluster is secured.
+pub fn new_group_owner(view: &ClusterView, caller: &Caller) -> String {
+    if !view.registry.supports(Feature::GroupOwners) {
+        String::new()
+    } else if view.enforces_access && caller.credential != Credential::Node {
+        caller.principal.to_string()
+    } else {
+        ADMIN.to_owned()
+    }
 }
 
 /// Checks that a caller who may subscribe to the topic may also use the group. Returns the permission that allows it.
@@ -155,16 +162,19 @@ mod tests {
     }
 
     #[test]
-    fn only_a_subscriber_of_a_finalized_and_secured_cluster_becomes_an_owner() {
+    fn each_group_of_a_finalized_cluster_gets_an_owner() {
         let view = cluster(Feature::GroupOwners.level());
         let open = ClusterView { enforces_access: false, ..view.clone() };
         let upgrading = cluster(Feature::GroupOwners.level() - 1);
         let ann = with_certificate("ann");
-        assert_eq!(new_group_owner(&view, &ann, ORDERS), "ann");
-        for (view, caller) in
-            [(&view, &with_certificate("root")), (&view, &Caller::node("n1")), (&open, &ann), (&upgrading, &ann)]
-        {
-            assert_eq!(new_group_owner(view, caller, ORDERS), "");
+        for (view, caller, owner) in [
+            (&view, &ann, "ann"),
+            (&view, &with_certificate("root"), "root"),
+            (&view, &Caller::node("n1"), ADMIN),
+            (&open, &Caller::anonymous(), ADMIN),
+            (&upgrading, &ann, ""),
+        ] {
+            assert_eq!(new_group_owner(view, caller), owner);
         }
         assert!(may(&upgrading, "ann", Manage, "reports", "") && may(&open, "ann", Manage, "reports", "bob"));
     }

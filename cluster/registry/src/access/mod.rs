@@ -103,6 +103,16 @@ pub fn identity(view: &ClusterView, caller: &Caller) -> Vec<String> {
     [&[caller.principal.to_string()][..], groups(view, caller).unwrap_or_default()].concat()
 }
 
+/// Returns the identity to which a caller's event IDs and producer names belong, or `None` if all publishers share theirs.
+///
+/// All nodes are one publisher, because another one retries an output after a failover.
+pub fn publisher_identity<'a>(view: &ClusterView, caller: &'a Caller) -> Option<&'a str> {
+    if !view.enforces_access || !view.registry.supports(weft_cluster_base::Feature::TenantScopes) {
+        return None;
+    }
+    Some(if caller.credential == Credential::Node { weft_cluster_base::caller::NODE } else { &caller.principal })
+}
+
 /// Checks that a caller's token is still valid.
 ///
 /// # Errors

@@ -1,4 +1,4 @@
-//! Groups and producers.
+//! Consumer groups.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,16 +9,14 @@ use weft_cluster_base::errors::error;
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{
-    ConfigureGroup, CreateGroup, DeleteGroup, GroupRecord, OpenProducer, ProducerRecord, TopicRecord,
-};
+use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, DeleteGroup, GroupRecord, TopicRecord};
 use weft_proto::v1::{Error, ErrorCode, GroupOrder, GroupSettings, OriginalGroupIds, StartAt};
 
-use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
+use super::apply::{CommandResult, DONE, full, invalid};
 use super::limits::{
     ACCEPT_BYTES_MAX, ACK_DEADLINE_MS_MAX, ACK_DEADLINE_MS_MIN, BACKOFF_FACTOR_MAX, BACKOFF_MS_MAX, DELIVERIES_MAX,
     FAIR_HEADER_BYTES_MAX, GROUP_LIMIT_MAX, GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX,
-    PRODUCERS_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TOPIC_NAME_CHARS_MAX,
+    RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TOPIC_NAME_CHARS_MAX,
 };
 use super::{State, migrate_group, names, stored_group_settings};
 use crate::group_config::Config;
@@ -131,27 +129,6 @@ impl State {
         self.groups.remove(&id);
         self.index_handler(id, None);
         DONE
-    }
-
-    /// Opens a producer session: the next epoch of a named producer, or a new ID. Only named producers are stored.
-    pub(super) fn open_producer(&mut self, command: &OpenProducer) -> CommandResult {
-        if command.name.is_empty() {
-            let id = self.allocate_producer_id();
-            return Ok(Outcome::Producer(ProducerRecord { name: String::new(), id, epoch: 1 }));
-        }
-        names::check("producer", &command.name).map_err(invalid)?;
-        let record = match self.producer(&command.name) {
-            Some(last) => {
-                let epoch = last.epoch.checked_add(1);
-                let epoch =
-                    epoch.ok_or_else(|| failed_precondition(format!("producer {:?} has no epoch left", last.name)))?;
-                ProducerRecord { epoch, ..last.clone() }
-            }
-            None if self.producers.len() >= PRODUCERS_MAX => return Err(full("named producers", PRODUCERS_MAX)),
-            None => ProducerRecord { name: command.name.clone(), id: self.allocate_producer_id(), epoch: 1 },
-        };
-        self.producers.insert(record.name.clone(), Arc::new(record.clone()));
-        Ok(Outcome::Producer(record))
     }
 
     /// Stores a group, and returns its record as stored.

@@ -14,10 +14,10 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{Error, NamedProducer, OffsetHistory};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::State;
 use super::apply::{CommandResult, DONE, full, invalid};
 use super::limits::{DELETED_TOPICS_MAX, PRODUCERS_MAX};
 use super::recover::IDS_SKIPPED;
-use super::{State, names};
 
 /// The highest ID that a restored topic may take, so that a restore cannot use up the IDs.
 const RESTORED_ID_MAX: u32 = u32::MAX / 2;
@@ -134,7 +134,7 @@ impl State {
 
     /// Gives named producers the IDs that they have at a mirror's source, and later epochs.
     pub(super) fn continue_producers(&mut self, producers: &[NamedProducer]) -> CommandResult {
-        producers.iter().try_for_each(|producer| names::check("producer", &producer.name)).map_err(invalid)?;
+        producers.iter().try_for_each(|producer| self.check_producer_name(&producer.name))?;
         let added = producers.iter().filter(|producer| self.producer(&producer.name).is_none()).count();
         if self.producers.len() + added > PRODUCERS_MAX {
             return Err(full("named producers", PRODUCERS_MAX));

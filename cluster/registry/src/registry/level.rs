@@ -41,6 +41,9 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::BindHandler(bind) if bind.handler.as_ref().is_some_and(|handler| handler.skip_handshake) => {
             Feature::ConsumerSessions.level()
         }
+        Command::OpenProducer(open) if super::producers::without_owner(&open.name).is_some() => {
+            Feature::TenantScopes.level()
+        }
         Command::BindHandler(bind) if bind.denies_local_webhook => Feature::LocalTargetRules.level(),
         Command::PutInstance(put) if put.instance.as_ref().is_some_and(|instance| instance.denies_local_address) => {
             Feature::LocalTargetRules.level()

@@ -16,7 +16,8 @@ use weft_cluster_base::caller::{Caller, Trace};
 use weft_cluster_base::ids::PartitionId;
 use weft_cluster_events::forward::{Batch, Effect, Input, Window};
 use weft_cluster_events::rejections::bad_batch;
-use weft_cluster_events::shard::{Appended, EventId, SkippedEvents};
+use weft_cluster_events::shard::{Appended, EventId, SkippedEvents, publisher_hash};
+use weft_cluster_registry::access::publisher_identity;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::Unordered;
 use weft_proto::internal::v1::BatchIds;
@@ -190,7 +191,9 @@ impl<T> BatchPublisher<T> {
         }
 
         let batch = weft_batch::Batch::parse(packed.clone())?;
-        let ids = EventId::read_all(&batch)?;
+        let publisher = publisher_identity(&view, &self.origin.caller).map_or(0, publisher_hash);
+        let mut ids = EventId::read_all(&batch)?;
+        ids.iter_mut().for_each(|id| id.publisher = publisher);
         let moved = match topic {
             Some(topic) if !ids.is_empty() => {
                 MovedIds::of(topic, partition, &batch, &ids, self.forward.inner.host.wall())?

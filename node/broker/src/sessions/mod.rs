@@ -45,8 +45,9 @@ use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource};
+use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource, publisher_identity};
 use weft_cluster_registry::health::isolation_error;
+use weft_cluster_registry::registry::owned_producer_name;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_host::{BoxFuture, Host, Stage};
@@ -399,6 +400,10 @@ impl SessionManager {
             view.check_not_isolated()?;
             view.registry.check_not_redirected()?;
             self.check(caller, Permission::Publish, Resource::Anything)?;
+            let name = match publisher_identity(&view, caller) {
+                Some(principal) if !name.is_empty() => owned_producer_name(&name, principal),
+                _ => name,
+            };
             let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
             match self.propose(caller, command).await? {
                 registry_outcome::Outcome::Producer(producer) => {

@@ -495,7 +495,7 @@ pub(super) async fn join(
     let on = Resource::Topic(&topic.namespace, &topic.name);
     audit.check_group(&view, caller, GroupRequest::to_create(on, &open.group))?;
 
-    let owner = new_group_owner(&view, caller, on);
+    let owner = new_group_owner(&view, caller);
     let name = open.group.clone();
     let filter = (!open.filter.is_empty()).then(|| open.filter.clone());
     let settings = Some(GroupSettings { ack_deadline_ms, filter, ..GroupSettings::default() });

@@ -94,6 +94,7 @@ impl HandlerAdmin {
                 name: group.clone(),
                 start,
                 settings: Some(settings.clone()),
+                owner: access::new_group_owner(&self.store.view(), caller),
                 ..CreateGroup::default()
             };
             let Outcome::Group(known) = self.store.change(caller, Command::CreateGroup(create)).await? else {

@@ -1,7 +1,7 @@
-//! Teams that share a cluster: their metadata, their consumer groups, and the addresses that they can make a node connect to.
+//! Teams that share a cluster: their metadata, their consumer groups, their event IDs, and the addresses that they can make a node connect to.
 
 use weft_sdk::handlers::Binding;
-use weft_sdk::{Client, Error, ErrorCode, GroupSettings, Permission, Role, StartAt, Token};
+use weft_sdk::{Ack, Client, Error, ErrorCode, Event, GroupSettings, Permission, Role, StartAt, Token};
 use weft_sim::plan::Plan;
 use weft_sim::workload::{Phase, WorkloadContext};
 
@@ -70,6 +70,36 @@ fn a_role_reveals_only_its_namespaces_and_no_webhook_secret() {
 }
 
 #[test]
+fn event_ids_and_producer_names_belong_to_an_identity() {
+    run_scenario(secured(11_419), |shared| async move {
+        let admin = prepare(&shared).await?;
+        let publisher = |name: &str| role(name, "default", &[Permission::Publish]);
+        let shop = holder(&shared, &admin, publisher("shop")).await?;
+        let ads = holder(&shared, &admin, publisher("ads")).await?;
+        let rotated = Token::new(&admin.access().create_token("shop", Vec::new(), None).await?.text)?;
+        let replica = shared.connect_as(1, &rotated).await?;
+
+        let event = || Event { id: "1".into(), ..Event::default() };
+        let mut duplicates = Vec::new();
+        for client in [&shop, &ads, &replica, &ads] {
+            duplicates.push(client.publish(TOPIC, vec![event()], Ack::Committed).await?.remove(0)?.duplicate);
+        }
+        assert_eq!(duplicates, [false, false, true, true]);
+
+        let first = shop.producer(TOPIC).name("relay").open().await?;
+        let rival = ads.producer(TOPIC).name("relay").open().await?;
+        for producer in [&rival, &first] {
+            producer.send(Event::default()).await?.await?;
+        }
+        let successor = replica.producer(TOPIC).name("relay").open().await?;
+        successor.send(Event::default()).await?.await?;
+        let fenced = first.send(Event::default()).await?.await;
+        assert!(fenced.is_err_and(|error| error.code() == ErrorCode::ProducerFenced));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_group_belongs_to_its_creator_and_to_the_roles_that_name_it() {
     run_scenario(secured(11_412), |shared| async move {
         let admin = prepare(&shared).await?;
@@ -92,8 +122,11 @@ fn a_group_belongs_to_its_creator_and_to_the_roles_that_name_it() {
         let own = analyst.groups().create_for("billing", TOPIC, "reports", StartAt::Now, pause.clone()).await?;
         assert_eq!(own.owner, "analyst");
 
-        // An administrator's group is open to all subscribers until a role names it.
-        admin.groups().create(TOPIC, "shared", StartAt::Now, GroupSettings::default()).await?;
+        admin.groups().create(TOPIC, "prepared", StartAt::Now, GroupSettings::default()).await?;
+        assert!(is_denied(analyst.subscriber(TOPIC).group("prepared").await));
+
+        // A group that is restored without an owner is open to all subscribers until a role names it.
+        admin.groups().create_for("", TOPIC, "shared", StartAt::Now, GroupSettings::default()).await?;
         let mut consumer = analyst.subscriber(TOPIC).group("shared").await?;
         admin
             .access()

@@ -56,7 +56,8 @@ fn one_invalid_output_rejects_the_whole_ack() {
         admin.schemas().set("typed", schema, Compatibility::Unspecified).await?;
         let topics = [ORDERS, INVOICES, "state", "typed", "missing"].map(String::from).into();
         let allows = vec![Permission::Subscribe.into(), Permission::Publish.into()];
-        admin.access().set_role(Role { name: "worker".into(), allows, topics, ..Role::default() }).await?;
+        let groups = vec![GROUP.into()];
+        admin.access().set_role(Role { name: "worker".into(), allows, topics, groups, ..Role::default() }).await?;
         admin.access().grant("worker", "billing").await?;
         let token = Token::new(&admin.access().create_token("billing", Vec::new(), None).await?.text)?;
         shared.phase.send_replace(Phase::Storm);

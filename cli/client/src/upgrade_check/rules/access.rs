@@ -65,6 +65,12 @@ pub(super) const RULES: &[Rule] = &[
         find: Some(kafka_groups),
     },
     Rule {
+        about: "publishers",
+        effect: "after finalizing, publishers with different identities neither deduplicate nor fence each other",
+        remedy: "give the replicas of an application one identity, if they share event IDs or producer names",
+        find: None,
+    },
+    Rule {
         about: "credentials",
         effect: "a client certificate named `admin` is rejected, and revoking a token removes the instances that it registers \
                  without a lease",

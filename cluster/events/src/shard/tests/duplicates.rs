@@ -35,8 +35,9 @@ fn named(ids: &[&str], producer: Option<Producer>) -> Append {
 
 /// Returns a batch of `count` events, whose keys start at `first`.
 fn many(topic: u32, first: u128, count: u32) -> Append {
-    let ids: Vec<_> =
-        (0..count).map(|index| EventId { index, key: first + u128::from(index), replaces: false }).collect();
+    let ids: Vec<_> = (0..count)
+        .map(|index| EventId { index, key: first + u128::from(index), publisher: 0, replaces: false })
+        .collect();
     Append { topic, ids: Some(EventId::to_proto(&ids)), ..append(packed(count as usize, 0, None)) }
 }
 
@@ -78,6 +79,28 @@ fn a_resend_gets_the_same_duplicates() {
     assert_eq!(offsets(&bench.with_duplicates(mixed).1), [(1, None), (3, None)], "the originals are forgotten");
     let next = named(&["b"], Some(Producer { id: 9, epoch: 1, first_sequence: 5 }));
     assert_eq!(stored_ids(&bench.with_duplicates(next).0), ["b"]);
+}
+
+fn published_by(identity: &str, mut append: Append) -> Append {
+    append.ids.as_mut().unwrap().publisher = crate::shard::publisher_hash(identity);
+    append
+}
+
+#[test]
+fn an_id_belongs_to_its_publisher() {
+    let mut bench = windowed();
+    bench.with_duplicates(named(&["restored"], None));
+    let by = |identity| published_by(identity, named(&["a", "restored"], None));
+    golden("shard-publisher-ids", &by("ann").ids.unwrap().encode_to_vec());
+    for identity in ["ann", "bob"] {
+        let (result, duplicates) = bench.with_duplicates(by(identity));
+        assert_eq!(stored_ids(&result), ["a"]);
+        assert_eq!(offsets(&duplicates), [(1, Some(0))]);
+    }
+
+    bench.state = State::from_proto(bench.state.to_proto()).unwrap();
+    assert_eq!(offsets(&bench.with_duplicates(by("ann")).1), [(0, Some(1)), (1, Some(0))]);
+    assert_eq!(offsets(&bench.with_duplicates(by("bob")).1), [(0, Some(2)), (1, Some(0))]);
 }
 
 #[test]

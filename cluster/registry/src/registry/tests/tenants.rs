@@ -1,4 +1,4 @@
-//! The access mode, the owners of groups, and the rules for local targets.
+//! The access mode, the owners of groups and producers, and the rules for local targets.
 
 use weft_cluster_base::Feature;
 use weft_fuzz::golden;
@@ -90,4 +90,22 @@ fn handlers_are_indexed_by_service() {
     log.ok(delete("orders"));
     assert_eq!(bound(&log), [0, 0]);
     assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+}
+
+#[test]
+fn each_identity_has_its_own_producer_names() {
+    let owned = |principal: &str| producer(&crate::registry::owned_producer_name("relay", principal));
+    assert_eq!(cluster(LEVEL - 1).refused(owned("ann")).code(), ErrorCode::FeatureLevel);
+    golden("registry-owned-producer", &crate::registry::command(owned("jwt:ann@example.com")).encode_to_vec());
+
+    let mut log = cluster(LEVEL);
+    let mut open = |command| match log.ok(command) {
+        Some(Outcome::Producer(record)) => (record.id, record.epoch),
+        other => panic!("{other:?} is not a producer"),
+    };
+    let (id, _) = open(producer("relay"));
+    assert_eq!(open(owned("ann")), (id, 2), "the session without an owner is fenced");
+    let (other, epoch) = open(owned("bob"));
+    assert!(other != id && epoch == 1);
+    assert_eq!([open(owned("ann")), open(owned("bob"))], [(id, 3), (other, 2)]);
 }

@@ -200,6 +200,9 @@ impl KafkaGroupAdmin {
     /// Returns the principal for a group to remember with a commit, or an empty string. An administrator of all the namespace's
     /// topics sets offsets for others, and must not take their group.
     pub(crate) fn committing_principal(&self, caller: &Caller, group: KafkaGroupId<'_>) -> String {
+        if !self.is_enforced() {
+            return access::new_group_owner(&self.store.view(), caller);
+        }
         let all_topics = Resource::Topic(group.namespace, "*");
         if *caller.principal == *ANONYMOUS || access::permits(&self.store.view(), caller, Permission::Admin, all_topics)
         {

@@ -32,7 +32,10 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Fixture {
-        let node = guarded_node(&MemoryDisk::default()).await;
+        Fixture::on(guarded_node(&MemoryDisk::default()).await).await
+    }
+
+    async fn on(node: TestNode) -> Fixture {
         let (log, audit) = AuditLog::new(node.host.clone());
         let store = MetadataStore::new(Arc::new(node.registry.clone()), node.registry.view()).audited(log);
         let fixture = Fixture {
@@ -240,6 +243,16 @@ async fn a_group_belongs_to_the_principals_that_have_committed() {
         fixture.groups.delete_offsets(&analyst, BILLING, offsets).await.map_err(|it| it.code()).err(),
         Some(DENIED)
     );
+    fixture.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_group_of_an_open_cluster_belongs_to_the_administrator() {
+    let fixture = Fixture::on(weft_broker::forward::testing::node(&MemoryDisk::default()).await).await;
+    assert_eq!(fixture.set(&Caller::anonymous(), &[("orders", 0, 0)]).await, Ok(()));
+    let everything = weft_proto::internal::v1::KafkaDescribe { members: true, offsets: true };
+    let group = fixture.groups.read(BILLING, everything).await.expect("it responds").expect("it exists");
+    assert_eq!(group.principals, ["admin"]);
     fixture.node.stop().await;
 }
 

@@ -13,6 +13,7 @@ use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource, new_group_
 use weft_cluster_registry::group_config::{Config, add_default_backoff};
 use weft_cluster_registry::registry::{State, check_principal, names};
 use weft_cluster_registry::view::ClusterView;
+use weft_common::NO_GROUP_OWNER;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -277,7 +278,10 @@ fn group_owner(view: &ClusterView, caller: &Caller, topic: Resource<'_>, chosen:
         || !view.registry.supports(Feature::GroupOwners)
         || !permits(view, caller, Permission::Admin, topic)
     {
-        return Ok(new_group_owner(view, caller, topic));
+        return Ok(new_group_owner(view, caller));
+    }
+    if chosen == NO_GROUP_OWNER {
+        return Ok(String::new());
     }
     if chosen != ANONYMOUS {
         check_principal(&chosen)?;
