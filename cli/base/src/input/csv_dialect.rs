@@ -58,6 +58,10 @@ pub(super) fn detect(text: &mut impl BufRead, options: &CsvOptions) -> Result<Di
     let table = Table::parse(lines, delimiter);
     if options.skip_lines.is_none() {
         table.check_header()?;
+        // A column that is selected by its name proves that there is a header.
+        if options.key_column.is_none() && options.id_column.is_none() {
+            table.check_names()?;
+        }
     }
     Ok(Dialect { separator: table.separator, skipped_lines: lines.skipped, sample: lines.rest.to_vec() })
 }
@@ -113,8 +117,27 @@ pub(super) fn filled_fields(row: &ByteRecord) -> usize {
 }
 
 /// Returns whether a field consists of digits and the punctuation of numbers and dates.
-pub(super) fn is_numeric(field: &[u8]) -> bool {
+fn is_numeric(field: &[u8]) -> bool {
     field.iter().any(u8::is_ascii_digit) && field.iter().all(|byte| b"0123456789+-.,:/ ".contains(byte))
+}
+
+/// Returns whether a column's first field is a number, recurs below, or has the form of the ID, time or address below it.
+fn looks_like_value(first: &[u8], below: &[&[u8]]) -> bool {
+    let is_structured = first.iter().any(|byte| byte.is_ascii_digit() || *byte == b'@');
+    let has_same_form = |value: &&[u8]| !is_numeric(value) && form(value).eq(form(first));
+    is_numeric(first)
+        || (!first.is_empty() && below.contains(&first))
+        || (is_structured && below.iter().any(has_same_form))
+}
+
+/// Returns a field's punctuation, with `9` for each word that has a digit, and `a` for each other word.
+fn form(field: &[u8]) -> impl Iterator<Item = u8> {
+    let words = field.chunk_by(|one, next| one.is_ascii_alphanumeric() && next.is_ascii_alphanumeric());
+    words.map(|word| match word[0] {
+        _ if word.iter().any(u8::is_ascii_digit) => b'9',
+        first if first.is_ascii_alphabetic() => b'a',
+        punctuation => punctuation,
+    })
 }
 
 /// The first rows of the sample that are not empty, as one delimiter splits them.
@@ -180,6 +203,24 @@ impl Table {
         let has_own_header =
             matches!(&self.rows[..], [first, second, ..] if !has_numbers(first) && has_numbers(second));
         has_other_shape || (line.starts_with(b"# ") && has_own_header)
+    }
+
+    /// Rejects a first row that may be data, because a header is not published.
+    fn check_names(&self) -> Result<(), InputError> {
+        let Some((header, rows)) = self.rows.split_first() else { return Ok(()) };
+        for (index, name) in header.iter().enumerate() {
+            let below: Vec<&[u8]> = rows.iter().filter_map(|row| row.get(index)).map(<[u8]>::trim_ascii).collect();
+            if looks_like_value(name.trim_ascii(), &below) {
+                let message = format!(
+                    "field {} of the header looks like data, which would not be published; add a header row, or confirm this one \
+                     with --skip-lines {}",
+                    index + 1,
+                    self.skipped_lines
+                );
+                return Err(InputError::new(None, message));
+            }
+        }
+        Ok(())
     }
 
     /// Rejects a first row that has only one field, above rows with several.

@@ -8,7 +8,7 @@ use serde_json::Value;
 use weft_sdk::Event;
 
 use super::cell_types::{CellType, DecimalMark};
-use super::csv_dialect::{self, filled_fields, is_numeric};
+use super::csv_dialect::{self, filled_fields};
 use super::{InputError, Row, RowSink, Source, csv_filter, read_failure};
 use crate::failure::Failure;
 use crate::output::plural;
@@ -70,10 +70,6 @@ pub(super) fn scan(
     }
     let header = match parser.get_ref().has_unclosed_quote() {
         true => Err(unclosed()),
-        false if options.skip_lines.is_none() && row.get(0).is_some_and(is_numeric) => Err(Failure::invalid(
-            "it starts with a number, so it may be data, which would not be published; add a header row, or name this one \
-             with --skip-lines, which can be 0",
-        )),
         false => Header::new(&row, options, dialect.separator.delimiter),
     };
     let header = header.map_err(|failure| InputError { row: None, failure: failure.context("the header") })?;
