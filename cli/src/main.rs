@@ -69,9 +69,10 @@ fn parse_matches(matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     if is_typed("node_token_file") && !is_typed("node_token") {
         cli.target.token.prefer_file();
     }
-    // The variables describe another cluster than the context: neither the command nor their credentials may reach the wrong one.
+    // The variables can describe another cluster than the context: neither the command nor their credentials may reach the wrong
+    // one. `weft login` gives the exported token to a context on purpose.
     let is_exported = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
-    if is_typed("context") && is_exported("server") {
+    if is_typed("context") && (is_exported("server") || !matches!(cli.command, Command::Login)) {
         cli.target.retain(is_typed);
     }
     if is_exported("context") && is_exported("server") && cli.command.takes_context() {

@@ -59,7 +59,18 @@ fn context_flag_disables_the_variables_of_another_cluster() {
     assert_eq!(target("weft topic list"), (true, true, true));
     assert_eq!(target("weft --context staging topic list"), (false, false, false));
     assert_eq!(target("weft topic list --context staging --token-file f"), (false, true, false));
-    assert_eq!(target("weft topic list --context staging --server n1:7400"), (true, true, true));
+    assert_eq!(target("weft topic list --context staging --server n1:7400"), (true, false, false));
+}
+
+#[test]
+fn an_exported_token_reaches_a_named_context_only_by_login() {
+    let has_token = |line: &str| {
+        let command = Cli::command().mut_arg("node_token", |arg| arg.env("PATH"));
+        let cli = command.try_get_matches_from(line.split_whitespace()).and_then(|matches| parse_matches(&matches));
+        cli.unwrap_or_else(|error| panic!("{line}: {error}")).target.token.is_given()
+    };
+    let lines = ["weft topic list", "weft topic list --context staging", "weft login --context staging"];
+    assert_eq!(lines.map(has_token), [true, false, true]);
 }
 
 #[test]
