@@ -76,14 +76,14 @@ pub(crate) async fn of_group(client: &Client, topic: &str, group: &str) -> Resul
         .then(|| format!("group {group} of topic {topic} would be deleted with {}", plural(lag, "unhandled event"))))
 }
 
-/// Asks whether to go on if anything would be discarded. Fails if the user declines, or cannot be asked.
+/// Asks whether to go on if anything would be discarded or exposed. Fails if the user declines, or cannot be asked.
 pub(crate) async fn confirm(discards: &[String], output: &Output) -> Result<(), Failure> {
     if discards.is_empty() {
         return Ok(());
     }
     let discards = discards.join("; ");
     if !prompt::can_prompt(output) {
-        return Err(Failure::failed(format!("{discards}; nothing was changed; to discard these events, add --yes")));
+        return Err(Failure::failed(format!("{discards}; nothing was changed; to accept that, add --yes")));
     }
     prompt::confirm(&format!("{discards}; continue?"), "nothing was changed").await
 }

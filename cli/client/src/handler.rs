@@ -9,16 +9,20 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::input::read_text;
 use weft_cli_base::output::{Output, plural};
 use weft_cli_base::server::Target;
-use weft_sdk::Client;
 use weft_sdk::handlers::{Binding, Handler, HandlerState};
 
-use super::prompt::{can_prompt, confirm};
+use crate::{discards, exposures};
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
     match command {
         Command::Bind(bind) => {
             let secrets = bind.secret_file.as_deref().map(read_secrets).transpose()?.unwrap_or_default();
+            if !bind.yes {
+                let exposed =
+                    exposures::of_handlers(&client, &bind.topic, Some(&bind.group), Some(&bind.handler)).await?;
+                discards::confirm(&exposed, output).await?;
+            }
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
             let handler = client
                 .handlers()
@@ -37,7 +41,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
         Command::Unbind { topic, group, yes } => {
             if !yes {
-                confirm_exposure(&client, &topic, &group, output).await?;
+                discards::confirm(&exposures::of_handlers(&client, &topic, Some(&group), None).await?, output).await?;
             }
             client.handlers().unbind(&topic, &group).await?;
             let object = json!({"unbound": group, "topic": topic});
@@ -45,23 +49,6 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
         Command::List { topic } => list(&client.handlers().list(topic.as_deref()).await?, output),
     }
-}
-
-/// Asks before unbinding a handler of a public service, because only a bound path is closed to visitors.
-async fn confirm_exposure(client: &Client, topic: &str, group: &str, output: &Output) -> Result<(), Failure> {
-    let handlers = client.handlers().list(Some(topic)).await?;
-    let Some(Handler { service, method, .. }) = handlers.into_iter().find(|it| it.group == group) else {
-        return Ok(());
-    };
-    let described = client.services().describe(&service).await.ok().and_then(|description| description.service);
-    if !described.is_some_and(|service| service.policies.iter().any(|policy| policy.public)) {
-        return Ok(());
-    }
-    let effect = format!("{service} is public, so its visitors could then call /{method}");
-    if !can_prompt(output) {
-        return Err(Failure::failed(format!("{effect}; pause the group instead, or pass --yes")));
-    }
-    confirm(&format!("{effect}; unbind it?"), "the handler stays bound").await
 }
 
 fn read_secrets(file: &Path) -> Result<Vec<String>, Failure> {

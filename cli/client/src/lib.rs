@@ -22,6 +22,7 @@ pub mod cluster;
 pub mod demo;
 mod discards;
 pub mod event;
+mod exposures;
 pub mod file;
 mod filter;
 pub mod flow;

@@ -16,7 +16,7 @@ use weft_sdk::{
 
 use super::owners::OwnerMonitor;
 use super::prompt::{can_prompt, confirm};
-use super::{discards, offsets, retention};
+use super::{discards, exposures, offsets, retention};
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
@@ -108,6 +108,9 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             output.print_result(&result, format!("accepted the loss of {events}"))
         }
         Command::Delete { name, yes } => {
+            if !yes {
+                discards::confirm(&exposures::of_handlers(&client, &name, None, None).await?, output).await?;
+            }
             if !yes && can_prompt(output) {
                 confirm_delete(&client, &name).await?;
             }

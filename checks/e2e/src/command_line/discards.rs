@@ -1,4 +1,4 @@
-//! A change that discards unhandled events needs `--yes`.
+//! A change that discards unhandled events, or opens a handler's path to visitors, needs `--yes`.
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
@@ -24,5 +24,21 @@ pub(super) fn need_consent(node: &str) -> Result<()> {
         ensure!(rejection.to_string().contains(expected), "{rejection:#}");
     }
     run("topic configure jobs --compacted --yes")?;
+    run(&format!("{apply} --prune --yes"))?;
+
+    run("service configure http:site --create --host queues.example --public on")?;
+    for _ in 0..2 {
+        run("handler bind jobs mail http:site/jobs --from now")?;
+    }
+    for line in [
+        "handler unbind jobs mail",
+        "handler bind jobs mail http:site/other",
+        "group delete jobs mail",
+        "topic delete jobs",
+        &format!("{apply} --prune"),
+    ] {
+        let rejection = run(line).err().with_context(|| format!("`{line}` is accepted"))?;
+        ensure!(rejection.to_string().contains("visitors of http:site could call /jobs"), "{rejection:#}");
+    }
     run(&format!("{apply} --prune --yes")).map(drop)
 }

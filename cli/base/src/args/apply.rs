@@ -35,10 +35,11 @@ pub struct Apply {
     /// Validate the file and print the changes without making them.
     #[arg(long)]
     pub dry_run: bool,
-    /// Accept new subsets that match no registered instance.
+    /// Accept new subsets that match no registered instance, public routes that overlap those of another namespace, and settings
+    /// that end a Thrift service's sessions.
     #[arg(long)]
     pub force: bool,
-    /// Change retention and prune groups even if that discards unhandled events. Default: ask, or fail without a terminal.
+    /// Apply changes that discard unhandled events, or open a handler's path to visitors. Default: ask, or fail without a terminal.
     #[arg(long, short)]
     pub yes: bool,
 }

@@ -79,6 +79,9 @@ pub enum Group {
         topic: String,
         /// Consumer group name.
         group: String,
+        /// Delete it even if visitors of a public service can then call its handler's path. Default: ask, or fail without a terminal.
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 

@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_batch::handler_name;
 use weft_cli_base::args::Apply;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
@@ -49,7 +50,7 @@ use self::plan::{Change, Plan, PlanOptions};
 use self::prune::{PruneRules, group_object};
 use self::resource::{GROUPS, ROLES, TOPICS};
 use self::snapshot::{Scope, Snapshot};
-use crate::discards;
+use crate::{discards, exposures};
 
 /// The pause between two attempts of `--wait`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,10 +82,10 @@ pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut 
     let options = PlanOptions { allow_empty_subsets: args.force, prune, environment: &|name| std::env::var(name).ok() };
     let mut plan = Plan::new(&manifest, snapshot, &options)?;
     if args.dry_run {
-        let discards = discards(&client, &plan).await?;
-        plan.warnings.extend(discards);
+        let effects = side_effects(&client, &plan).await?;
+        plan.warnings.extend(effects);
     } else if !args.yes {
-        discards::confirm(&discards(&client, &plan).await?, output).await?;
+        discards::confirm(&side_effects(&client, &plan).await?, output).await?;
     }
 
     // A plan with deletions is shown before it is executed. A closed pipe is reported last, so that it cannot interrupt changes.
@@ -109,8 +110,9 @@ pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut 
     output.print_result(&report::to_json(&plan, args.dry_run), report::summary(&plan, args.dry_run, args.prune))
 }
 
-/// Describes the unhandled events that a plan would discard, except in the topics that it deletes.
-async fn discards(client: &Client, plan: &Plan) -> Result<Vec<String>, Failure> {
+/// Describes the unhandled events that a plan would discard, except in the topics that it deletes, and the paths that it would
+/// open to visitors.
+async fn side_effects(client: &Client, plan: &Plan) -> Result<Vec<String>, Failure> {
     let mut found = Vec::new();
     for change in &plan.changes {
         let client = client.in_namespace(&change.object.namespace);
@@ -123,6 +125,13 @@ async fn discards(client: &Client, plan: &Plan) -> Result<Vec<String>, Failure> 
                     if let Some(topic) = plan.registry.topic_by_id(TopicId(delete.topic)) {
                         found.extend(discards::of_group(&client, &topic.name, &delete.name).await?);
                     }
+                }
+                // A plan unbinds a handler before it deletes its group or topic.
+                Command::BindHandler(bind) => {
+                    let topic = &plan.topic_names[&bind.topic];
+                    let successor = bind.handler.as_ref().map(|it| handler_name(&it.service, &it.method));
+                    found
+                        .extend(exposures::of_handlers(&client, topic, Some(&bind.group), successor.as_deref()).await?);
                 }
                 _ => {}
             }

@@ -14,7 +14,7 @@ use weft_cluster_registry::group_config::RATE_PERIOD_MS_DEFAULT;
 use weft_proto::v1::{GroupCursor, GroupMember, GroupOrder, GroupSettings};
 use weft_sdk::{FailingEvent, Group, GroupDescription, GroupPosition, StartAt};
 
-use super::{filter, offsets};
+use super::{discards, exposures, filter, offsets};
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
@@ -78,7 +78,10 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Pending(command) => pending::run(command, &client, output).await,
         Command::Parked(command) => parked::run(command, &client, output).await,
         Command::Kafka(command) => kafka::run(command, &client, output).await,
-        Command::Delete { topic, group } => {
+        Command::Delete { topic, group, yes } => {
+            if !yes {
+                discards::confirm(&exposures::of_handlers(&client, &topic, Some(&group), None).await?, output).await?;
+            }
             client.groups().delete(&topic, &group).await?;
             let object = json!({"deleted": group, "topic": topic});
             output.print_result(&object, format_args!("deleted group {group} of topic {topic}"))

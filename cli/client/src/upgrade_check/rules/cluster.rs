@@ -47,8 +47,8 @@ pub(super) const RULES: &[Rule] = &[
     },
     Rule {
         about: "scripts",
-        effect: "restores, promotions and changes that discard events need new flags, incomplete backups and `--ack handled` \
-                 timeouts fail, --context overrides WEFT_SERVER, and some flags and metrics are removed",
+        effect: "restores, promotions and changes that discard events or open a handler's path need new flags, incomplete backups and `--ack handled` \
+                 timeouts fail, --context overrides WEFT_SERVER and WEFT_TOKEN, and some flags and metrics are removed",
         remedy: "compare scripts, runbooks and alerts with the upgrade steps in CHANGELOG.md",
         find: None,
     },
