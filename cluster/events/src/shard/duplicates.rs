@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use weft_cluster_base::ids::{Millis, PartitionId};
-use weft_proto::v1::DuplicateEvent;
+use weft_proto::v1::{DuplicateEvent, Receipt};
 
 use super::seen::receipt_without_position;
 use super::{EventId, Partition, State};
@@ -17,6 +17,12 @@ impl State {
             Some(DuplicateEvent { index: event.index, receipt: Some(first.receipt(id)) })
         };
         ids.iter().filter_map(find).collect()
+    }
+
+    /// Returns the receipt of the newest event that any publisher has stored with an ID, within the window before `now`.
+    pub fn newest_with_id(&self, id: PartitionId, key: u128, now: Millis) -> Option<Receipt> {
+        let window_ms = self.partition(id).map_or(0, Partition::dedup_window_ms);
+        Some(self.seen.find_newest(id, key, now, window_ms)?.receipt(id))
     }
 
     /// Returns the indexes of the events whose IDs are in this partition, in another one, or earlier in the batch.

@@ -64,6 +64,12 @@ pub(super) fn receipt_without_position(id: PartitionId) -> Receipt {
     Receipt { partition: id.index, count: 1, ack: Ack::Committed.into(), duplicate: true, ..Receipt::default() }
 }
 
+/// Returns the range that has the [`EventId::seen_key`] of an ID for every publisher.
+fn of_all_publishers(key: u128) -> std::ops::RangeInclusive<u128> {
+    let publishers = u128::from(u64::MAX);
+    (key & !publishers)..=(key | publishers)
+}
+
 impl Default for SeenIds {
     fn default() -> SeenIds {
         SeenIds { partitions: BTreeMap::new(), len: 0, by_age: Some(BTreeMap::new()) }
@@ -96,6 +102,12 @@ impl SeenIds {
     /// Returns where an event with this ID was stored, if that was within the last `window_ms`.
     pub(super) fn find(&self, id: PartitionId, event: &EventId, now: Millis, window_ms: u32) -> Option<FirstAppend> {
         self.get(id, event).filter(|seen| seen.is_within(window_ms, now))
+    }
+
+    /// Like [`Self::find`] for the newest event of any publisher.
+    pub(super) fn find_newest(&self, id: PartitionId, key: u128, now: Millis, window_ms: u32) -> Option<FirstAppend> {
+        let all = self.partitions.get(&id)?.range(of_all_publishers(key)).map(|(_, seen)| *seen);
+        all.max_by_key(|seen| seen.age(id)).filter(|seen| seen.is_within(window_ms, now))
     }
 
     /// If the table is full and evicts, returns the partition and time of the ID that is evicted next.
@@ -176,8 +188,7 @@ impl SeenIds {
 
     /// Forgets an ID, unless it belongs to another event than the one with `ticket`.
     pub(super) fn forget_ticket(&mut self, id: PartitionId, key: u128, ticket: u64) {
-        let publishers = u128::from(u64::MAX);
-        self.forget(id, (key & !publishers)..=(key | publishers), |seen| seen.ticket == Some(ticket));
+        self.forget(id, of_all_publishers(key), |seen| seen.ticket == Some(ticket));
     }
 
     fn partitions_where(&self, is_selected: impl Fn(&PartitionId) -> bool) -> Vec<PartitionId> {

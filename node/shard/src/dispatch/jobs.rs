@@ -182,8 +182,7 @@ impl GroupJobs {
         let indexed = {
             let state = self.replica.state();
             let now = self.replica.log_time(state.shard.log_time());
-            let seen = state.shard.find_ids(self.id, &[EventId { index: 0, key, replaces: false }], now).pop();
-            let receipt = seen.and_then(|seen| seen.receipt).unwrap_or_default();
+            let receipt = state.shard.newest_with_id(self.id, key, now).unwrap_or_default();
             let ticket = state.shard.delayed().tickets_with_id(self.id, key).into_iter().max().or(receipt.ticket);
             ticket.map(JobPosition::Ticket).or(receipt.offset.map(JobPosition::Offset))
         };

@@ -101,6 +101,11 @@ fn an_id_belongs_to_its_publisher() {
     bench.state = State::from_proto(bench.state.to_proto()).unwrap();
     assert_eq!(offsets(&bench.with_duplicates(by("ann")).1), [(0, Some(1)), (1, Some(0))]);
     assert_eq!(offsets(&bench.with_duplicates(by("bob")).1), [(0, Some(2)), (1, Some(0))]);
+
+    let partition = PartitionId { topic: TopicId(1), index: 0 };
+    let newest =
+        bench.state.newest_with_id(partition, crate::shard::deduplication_key("", "a"), bench.state.log_time());
+    assert_eq!(newest.unwrap().offset, Some(2));
 }
 
 #[test]
