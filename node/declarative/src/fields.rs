@@ -52,7 +52,8 @@ impl Fields<'_> {
         self.fail(SettingError { offset, field: key.to_owned(), problem: problem.to_owned() });
     }
 
-    fn get(&self, key: &str) -> Option<&Setting> {
+    /// Returns a field of the table that is read.
+    pub(crate) fn get(&self, key: &str) -> Option<&Setting> {
         self.source?.iter().find(|(name, _)| name == key).map(|(_, setting)| setting)
     }
 

@@ -6,7 +6,7 @@ use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 use weft_proto::v1::{Balance, Policy};
 
 use super::syntax::{Choice, List, Map, Table, Text};
-use super::{Fields, Section};
+use super::{Fields, Section, Value};
 
 const BALANCES: Choice = Choice(&[
     ("least-request", Balance::LeastRequest as i32),
@@ -43,13 +43,40 @@ impl Section for ServiceSettings {
         if self.methods.keys().any(|method| method.trim().is_empty()) {
             fields.reject("methods", "a method is empty; put the settings of the whole service outside `methods`");
         }
+        if let Some(method) = closed_methods(fields).into_iter().find(|method| self.is_public_above(method)) {
+            let problem =
+                format!("{method:?} would stay public, because a wider path is; make only the other paths public");
+            fields.reject("methods", &problem);
+        }
         if self.balance == Balance::LeastRequest as i32 {
             self.balance = 0;
         }
     }
 }
 
+/// Returns the methods for which the table that is read has `public = false`.
+fn closed_methods(fields: &Fields<'_>) -> Vec<String> {
+    let Some(Value::Table(methods)) = fields.get("methods").map(|setting| &setting.value) else { return Vec::new() };
+    let mut closed = Vec::new();
+    for (method, setting) in methods {
+        if let Value::Table(policy) = &setting.value
+            && policy.iter().any(|(key, setting)| key == "public" && matches!(setting.value, Value::Bool(false)))
+        {
+            closed.push(method.clone());
+        }
+    }
+    closed
+}
+
 impl ServiceSettings {
+    /// Returns whether the whole service, or a prefix of `method`, is public.
+    fn is_public_above(&self, method: &str) -> bool {
+        let path = |pattern: &str| pattern.rsplit(' ').next().unwrap_or_default().to_owned();
+        let mut public = self.methods.iter().filter(|(_, policy)| policy.public);
+        self.policy.public
+            || public.any(|(open, _)| path(method).starts_with(&format!("{}/", path(open).trim_end_matches('/'))))
+    }
+
     /// Returns the stored settings of a service, without injected faults.
     pub fn of(record: &ServiceRecord) -> ServiceSettings {
         let mut methods = BTreeMap::new();

@@ -104,6 +104,18 @@ fn an_export_keeps_the_mode_of_a_thrift_service() {
 }
 
 #[test]
+fn a_path_cannot_be_closed_within_a_public_one() {
+    for (settings, is_rejected) in [
+        ("public = true\nmethods.'/site/admin'.public = false", true),
+        ("methods = { 'GET /site' = { public = true }, '/site/admin' = { public = false } }", true),
+        ("methods = { '/site/a' = { public = true }, '/site/admin' = { public = false } }", false),
+    ] {
+        let result = Cluster::at_level(7).apply(&format!("[[services]]\nname = 'http:site'\n{settings}"));
+        assert_eq!(result.is_err_and(|error| error.contains("would stay public")), is_rejected, "{settings}");
+    }
+}
+
+#[test]
 fn an_export_omits_a_schedule_whose_event_is_hidden() {
     let mut state = Cluster::with(ALL_KINDS).registry.to_proto();
     let mut schedules = state.schedules.iter_mut().filter_map(|record| record.schedule.as_mut());

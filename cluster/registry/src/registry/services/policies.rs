@@ -15,7 +15,7 @@ pub(super) use subsets::check_former_mirrors;
 pub use subsets::check_subsets;
 
 use crate::policy;
-use crate::policy::{MethodPattern, POLICIES_MAX};
+use crate::policy::{CallTarget, MethodPattern, POLICIES_MAX};
 use crate::registry::apply::invalid;
 use crate::registry::limits::QUEUE_TTL_MS_DEFAULT;
 use crate::registry::names::{self, shown};
@@ -51,6 +51,10 @@ pub(super) fn updated(
         for field in &command.policy_fields {
             field_mask::copy(&mut policies[index], &change, field)?;
         }
+        let closes_path = !change.public && command.policy_fields.iter().any(|field| field == "public");
+        if closes_path && level >= Feature::TenantScopes.level() {
+            check_closed(record, &policies, &change.method)?;
+        }
     }
 
     for policy in &mut policies {
@@ -77,6 +81,23 @@ pub(super) fn updated(
         }
     }
     Ok(policies)
+}
+
+/// Checks that no wider policy keeps `method` public.
+fn check_closed(record: &ServiceRecord, policies: &[Policy], method: &str) -> Result<(), Error> {
+    let closed = MethodPattern::new(method);
+    for open in policies.iter().filter(|policy| policy.public && !method.is_empty()) {
+        let pattern = MethodPattern::new(&open.method);
+        let verb = closed.method.or(pattern.method).unwrap_or_default();
+        if pattern.matches(&CallTarget { service: &record.name, method: verb, path: closed.path.unwrap_or("/") }) {
+            let scope = if open.method.is_empty() { "the whole service".to_owned() } else { shown(&open.method) };
+            return Err(invalid(format!(
+                "public: {} would stay public, because {scope} is: turn that off, and make only the other paths public",
+                shown(method)
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the value to store. A split from before the setting existed stays without it until it is changed.

@@ -86,6 +86,29 @@ fn a_path_cannot_leave_a_public_prefix() {
 }
 
 #[test]
+fn closing_a_path_fails_if_it_would_stay_public() {
+    for (open, closed, is_rejected) in [
+        ("", "/admin", true),
+        ("GET /site", "/site/admin", true),
+        ("/site", "POST /site/admin", true),
+        ("GET /site", "POST /site", false),
+        ("/site", "/admin", false),
+        ("/site", "/site", false),
+        ("", "", false),
+    ] {
+        let mut state = State { level: Feature::TenantScopes.level(), ..State::default() };
+        state.configure_service(&public("http:site", open)).expect("a public route");
+        let change = ConfigureService {
+            service: "http:site".into(),
+            policy: Some(Policy { method: closed.into(), ..Policy::default() }),
+            policy_fields: vec!["public".into()],
+            ..ConfigureService::default()
+        };
+        assert_eq!(state.configure_service(&change).is_err(), is_rejected, "{closed} within {open}");
+    }
+}
+
+#[test]
 fn redirecting_or_exposing_calls_needs_more_than_serving_them() {
     let mut state = State::default();
     state.configure_service(&public("http:site", "")).expect("a public route");
