@@ -293,6 +293,16 @@ fn names_public_routes_that_overlap_in_two_namespaces() {
 }
 
 #[test]
+fn names_addresses_that_two_namespaces_have_registered() {
+    let mut state = unaffected();
+    state.service("http:blog", Policy::default(), &[""]);
+    state.service("http:site", Policy::default(), &[""]);
+    state.expect(&[]);
+    state.services.as_mut().expect("they were read")[0].0.namespace = "ads".into();
+    state.expect(&["shared addresses: 10.0.0.7:80 in ads, shop"]);
+}
+
+#[test]
 fn names_the_agents_whose_clients_leave_the_default_namespace() {
     let mut state = unaffected();
     state.service("tcp:db", Policy::default(), &["weft.grants=true"]);

@@ -184,7 +184,7 @@ impl InstanceManager {
         instance.service = put.service.clone();
         let view = inner.registry.view().borrow().clone();
         instance.denies_local_address =
-            crate::local_targets::check(&inner.host, &view, caller, &instance.address).await?;
+            crate::local_targets::check(&inner.host, &view, caller, &put.namespace, &instance.address).await?;
         self.check_address(&instance.address).await?;
         if put.service.starts_with(THRIFT) {
             weft_cluster_registry::registry::ThriftConnections::of(&put.service, instance)?;

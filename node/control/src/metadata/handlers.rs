@@ -209,7 +209,7 @@ impl HandlerAdmin {
             view.registry.require(Feature::ConsumerSessions)?;
         }
         match Webhook::read(&handler.service) {
-            Ok(webhook) => local_targets::check(&self.host, &view, caller, &webhook.address).await,
+            Ok(webhook) => local_targets::check(&self.host, &view, caller, &topic.namespace, &webhook.address).await,
             Err(_) => Ok(false),
         }
     }

@@ -159,3 +159,23 @@ fn a_remote_tenant_cannot_choose_a_local_address() {
         Ok(())
     });
 }
+
+#[test]
+fn a_tenant_cannot_choose_the_instance_of_another_namespace() {
+    run_scenario(secured(11_420), |shared| async move {
+        let admin = prepare(&shared).await?;
+        let tenant =
+            holder(&shared, &admin, role("tenant", "default", &[Permission::Admin, Permission::Register])).await?;
+        let (node, _) = shared.servers[1].rsplit_once(':').ok_or("an address has a port")?;
+        let address = format!("{node}:9");
+        admin.in_namespace("bank").services().instance("http:payroll", &address).register_once().await?;
+
+        assert!(is_denied(tenant.services().instance("http:blog", &address).register_once().await));
+        assert!(is_denied(
+            tenant.handlers().bind(TOPIC, "hook", &format!("http://{address}/"), Binding::default()).await
+        ));
+        admin.services().instance("http:blog", &address).register_once().await?;
+        tenant.services().instance("http:blog", &address).register_once().await?;
+        Ok(())
+    });
+}

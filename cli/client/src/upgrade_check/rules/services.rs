@@ -1,5 +1,6 @@
 //! The steps for services, their instances and their agents.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::json;
@@ -32,6 +33,12 @@ pub(super) const RULES: &[Rule] = &[
         effect: "only a cluster administrator, or a client on the node's machine, can register or bind these addresses again",
         remedy: "register them from that machine, or use an address that other machines can reach",
         find: Some(local_addresses),
+    },
+    Rule {
+        about: "shared addresses",
+        effect: "once one of these instances has lapsed, only an identity that may serve in both namespaces can register it again",
+        remedy: "grant that, register it as a cluster administrator, or mark a third party's service as --external",
+        find: Some(shared_addresses),
     },
     Rule {
         about: "idempotency callers",
@@ -150,6 +157,17 @@ fn local_addresses(state: &ClusterState) -> Affected {
         objects.push(format!("{} at {}", describe_handler(handler), webhook.address));
     }
     Ok(objects)
+}
+
+fn shared_addresses(state: &ClusterState) -> Affected {
+    let mut namespaces = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for (service, instances) in state.services.as_ref()? {
+        for instance in instances.iter().filter(|it| state.is_secured() && !has_agent(it) && !is_local(&it.address)) {
+            namespaces.entry(&instance.address).or_default().insert(&service.namespace);
+        }
+    }
+    let shared = namespaces.into_iter().filter(|(_, namespaces)| namespaces.len() > 1);
+    Ok(shared.map(|(address, namespaces)| format!("{address} in {}", Vec::from_iter(namespaces).join(", "))).collect())
 }
 
 /// Other names are not resolved, because they can mean something else on a node's machine.
