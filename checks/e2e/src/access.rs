@@ -180,6 +180,8 @@ fn refused_tokens_change_nothing(cli: &impl Fn(&[&str]) -> Result<String>, repor
         let after = lists()?;
         report.check(after == before, || format!("a token with {wrong:?} has left {after:?}"));
     }
+    let merged = cli(&["token", "create", "cart", "--role", "admin"]);
+    expect_rejected(report, "a token for a name with another role", merged, "already has the role reader");
     Ok(())
 }
 

@@ -90,6 +90,7 @@ async fn create_with_roles(
     for name in std::iter::once(name).chain(groups.iter().map(String::as_str)) {
         check_principal(name).map_err(|error| Failure::invalid(error.message))?;
     }
+    check_other_roles(access, name, &roles).await?;
     if roles.len() > 1 {
         // Sort unknown roles first, so that they are rejected before any other role is granted.
         let known = access.roles().await?;
@@ -111,6 +112,23 @@ async fn create_with_roles(
         );
     }
     Ok(created?)
+}
+
+/// Rejects a credential with `roles` if its name has others. All credentials of a name share its roles, and the name may be another
+/// team's.
+pub(crate) async fn check_other_roles(access: &weft_sdk::Access, name: &str, roles: &[String]) -> Result<(), Failure> {
+    if roles.is_empty() {
+        return Ok(());
+    }
+    let grants = access.grants().await?;
+    match grants.iter().find(|grant| grant.to == name && !roles.contains(&grant.role)) {
+        None => Ok(()),
+        Some(other) => Err(Failure::failed(format!(
+            "{name} already has the role {}, and all its tokens and users share their roles; choose another name, or omit --role \
+             and use `weft grant add`",
+            other.role
+        ))),
+    }
 }
 
 pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {

@@ -27,6 +27,7 @@ async fn execute(command: UserCommand, target: &Target, output: &mut Output) -> 
             if let Some(role) = roles.iter().find(|role| known.iter().all(|known| known.name != **role)) {
                 return Err(Failure::not_found(format!("there is no role {role}; create it with `weft role set`")));
             }
+            crate::access::check_other_roles(&access, &name, &roles).await?;
             let password = if keep_password { None } else { Some(read_secret("password", &name).await?) };
             let user = access.set_user(&name, password.as_deref(), kafka_namespace.as_deref()).await?;
             for role in &roles {
