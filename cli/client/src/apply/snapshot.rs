@@ -89,6 +89,8 @@ impl Snapshot {
         }
         let mut schedule_interval_ms_min = 0;
         if loader.reads(SCHEDULES) && !scope.is_export() {
+            // The caller may have no role in the client's own namespace.
+            let client = client.in_namespace(scope.namespaces.first().map_or(client.namespace(), String::as_str));
             schedule_interval_ms_min =
                 client.schedules().interval_min().await?.as_millis().try_into().unwrap_or(i64::MAX);
         }
