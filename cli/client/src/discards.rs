@@ -1,12 +1,13 @@
-//! Counts the unhandled events that a change would discard as a side effect, so that a command can ask first.
+//! Counts the unhandled events that a change would discard, so that a command can ask first.
 
 use std::time::Duration;
 
 use weft_cli_base::args::Since;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
+use weft_cluster_base::filter::Filter;
 use weft_cluster_base::{history, retention};
-use weft_sdk::{Client, GroupCursor, PartitionDescription, Retention, StartAt, TopicDescription};
+use weft_sdk::{Client, ErrorCode, GroupCursor, PartitionDescription, Retention, StartAt, TopicDescription};
 
 use crate::prompt;
 
@@ -50,21 +51,49 @@ pub(crate) async fn of_retention(client: &Client, topic: &str, change: Retention
         return Ok(Vec::new());
     }
 
-    let backlogs = backlogs(client, topic, &description).await?;
+    let end_of = async |partition: &PartitionDescription| first_kept(client, topic, partition, &limits).await;
+    of_oldest(client, &description, &format!("the retention of topic {topic} would delete up to"), end_of).await
+}
+
+/// Returns a sentence for each group that would lose unhandled events if a topic, or `only` one partition, lost those `before` a
+/// position.
+pub(crate) async fn of_deletion(
+    client: &Client,
+    topic: &str,
+    only: Option<u32>,
+    before: StartAt,
+) -> Result<Vec<String>, Failure> {
+    let mut description = client.topics().describe(topic).await?;
+    description.partitions.retain(|partition| only.is_none_or(|only| only == partition.partition));
+    let end_of = async |partition: &PartitionDescription| match before {
+        StartAt::Offset(offset) => offset.min(partition.end_offset()),
+        StartAt::Time(ms) => first_since(client, topic, partition, ms).await,
+        _ => partition.end_offset(),
+    };
+    of_oldest(client, &description, &format!("topic {topic} would lose"), end_of).await
+}
+
+/// Returns a sentence that begins with `effect` for each group with unhandled events below the offsets that `end_of` returns.
+async fn of_oldest(
+    client: &Client,
+    description: &TopicDescription,
+    effect: &str,
+    end_of: impl AsyncFn(&PartitionDescription) -> u64,
+) -> Result<Vec<String>, Failure> {
+    let topic = description.topic.as_ref().map_or("", |topic| &topic.name);
+    let backlogs = backlogs(client, topic, description).await?;
     let mut counts = vec![0_u64; backlogs.len()];
     for partition in &description.partitions {
         let below = |end: u64| backlogs.iter().map(move |backlog| unhandled_below(backlog, partition, end));
         if below(partition.end_offset()).any(|count| count > 0) {
-            let first_kept = first_kept(client, topic, partition, &limits).await;
-            counts.iter_mut().zip(below(first_kept)).for_each(|(total, count)| *total += count);
+            let end = end_of(partition).await;
+            counts.iter_mut().zip(below(end)).for_each(|(total, count)| *total += count);
         }
     }
 
     let mut discards = Vec::new();
     for (Backlog { reader, .. }, count) in backlogs.iter().zip(counts).filter(|(_, count)| *count > 0) {
-        let events = plural(count, "event");
-        discards
-            .push(format!("the retention of topic {topic} would delete up to {events} that {reader} has not handled"));
+        discards.push(format!("{effect} {} that {reader} has not handled", plural(count, "event")));
     }
     Ok(discards)
 }
@@ -74,6 +103,37 @@ pub(crate) async fn of_group(client: &Client, topic: &str, group: &str) -> Resul
     let lag: u64 = client.groups().describe(topic, group).await?.cursors.iter().map(|cursor| cursor.lag).sum();
     Ok((lag > 0)
         .then(|| format!("group {group} of topic {topic} would be deleted with {}", plural(lag, "unhandled event"))))
+}
+
+/// Like [`of_group`] for a Kafka group.
+pub(crate) async fn of_kafka_group(client: &Client, group: &str) -> Result<Option<String>, Failure> {
+    let lag: u64 = client.kafka_groups().describe(group).await?.offsets.iter().map(|offset| offset.lag()).sum();
+    Ok((lag > 0).then(|| format!("Kafka group {group} would be deleted with {}", plural(lag, "unhandled event"))))
+}
+
+/// Returns a sentence if a group has unhandled events, and `filter` may skip some that its current filter matches.
+pub(crate) async fn of_filter(
+    client: &Client,
+    topic: &str,
+    group: &str,
+    filter: &str,
+) -> Result<Option<String>, Failure> {
+    // A node rejects an invalid filter.
+    let (Ok(Some(new)), Ok(_)) = (Filter::parse_any(filter), Filter::check(filter)) else { return Ok(None) };
+    let description = match client.groups().describe(topic, group).await {
+        // The change creates the group.
+        Err(error) if error.code() == ErrorCode::UnknownGroup => return Ok(None),
+        described => described?,
+    };
+    let lag: u64 = description.cursors.iter().map(|cursor| cursor.lag).sum();
+    let old = Filter::of(&description.group.and_then(|group| group.settings).unwrap_or_default()).unwrap_or_default();
+    if lag == 0 || old.is_some_and(|old| new.covers(&old)) {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "the new filter of group {group} of topic {topic} would skip up to {}",
+        plural(lag, "unhandled event")
+    )))
 }
 
 /// Asks whether to go on if anything would be discarded or exposed. Fails if the user declines, or cannot be asked.
@@ -118,9 +178,12 @@ async fn first_kept(client: &Client, topic: &str, partition: &PartitionDescripti
         return partition.end_offset();
     }
     let Some(age_ms) = limits.age_ms else { return partition.start_offset() };
+    first_since(client, topic, partition, Since::Ago(Duration::from_millis(age_ms)).ms()).await
+}
 
-    let since = StartAt::Time(Since::Ago(Duration::from_millis(age_ms)).ms());
-    let subscriber = client.subscriber(topic).partition(partition.partition).start(since).until_end();
+/// Returns the offset of the first event that was stored at or after a time.
+async fn first_since(client: &Client, topic: &str, partition: &PartitionDescription, ms: i64) -> u64 {
+    let subscriber = client.subscriber(topic).partition(partition.partition).start(StartAt::Time(ms)).until_end();
     // A caller who cannot read the topic is told of all unhandled events.
     let Ok(mut observer) = Box::pin(subscriber.observe()).await else { return partition.end_offset() };
     match observer.next().await {

@@ -9,6 +9,7 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::input::read_text;
 use weft_cli_base::output::{Output, plural};
 use weft_cli_base::server::Target;
+use weft_sdk::Group;
 use weft_sdk::handlers::{Binding, Handler, HandlerState};
 
 use crate::{discards, exposures};
@@ -19,9 +20,10 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Bind(bind) => {
             let secrets = bind.secret_file.as_deref().map(read_secrets).transpose()?.unwrap_or_default();
             if !bind.yes {
-                let exposed =
+                let mut effects =
                     exposures::of_handlers(&client, &bind.topic, Some(&bind.group), Some(&bind.handler)).await?;
-                discards::confirm(&exposed, output).await?;
+                effects.extend(discards::of_filter(&client, &bind.topic, &bind.group, &bind.filter).await?);
+                discards::confirm(&effects, output).await?;
             }
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
             let handler = client
@@ -47,7 +49,10 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             let object = json!({"unbound": group, "topic": topic});
             output.print_result(&object, format_args!("stopped pushing events of topic {topic} for group {group}"))
         }
-        Command::List { topic } => list(&client.handlers().list(topic.as_deref()).await?, output),
+        Command::List { topic } => {
+            let handlers = client.handlers().list(topic.as_deref()).await?;
+            list(&handlers, &client.groups().list(topic.as_deref()).await?, output)
+        }
     }
 }
 
@@ -80,13 +85,21 @@ fn handler_json(handler: &Handler) -> Value {
     })
 }
 
-fn list(handlers: &[Handler], output: &mut Output) -> Result<(), Failure> {
+fn list(handlers: &[Handler], groups: &[Group], output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return output.line(Value::from_iter(handlers.iter().map(handler_json)));
     }
     let row = |handler: &Handler| {
-        let named = handler_name(&handler.service, &handler.method);
-        vec![handler.topic.clone(), handler.group.clone(), named, state(handler).to_owned(), handler.problem.clone()]
+        let Handler { topic, group, service, method, problem, .. } = handler.clone();
+        let owner = groups.iter().find(|it| it.topic == topic && it.name == group).map(|it| it.owner.clone());
+        vec![
+            topic,
+            group,
+            handler_name(&service, &method),
+            state(handler).to_owned(),
+            owner.unwrap_or_default(),
+            problem,
+        ]
     };
-    output.table(&["topic", "group", "handler", "state", "problem"], handlers.iter().map(row).collect())
+    output.table(&["topic", "group", "handler", "state", "group owner", "problem"], handlers.iter().map(row).collect())
 }

@@ -109,10 +109,12 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
         Command::Delete { name, yes } => {
             if !yes {
-                discards::confirm(&exposures::of_handlers(&client, &name, None, None).await?, output).await?;
-            }
-            if !yes && can_prompt(output) {
-                confirm_delete(&client, &name).await?;
+                let mut effects = discards::of_deletion(&client, &name, None, StartAt::Now).await?;
+                effects.extend(exposures::of_handlers(&client, &name, None, None).await?);
+                discards::confirm(&effects, output).await?;
+                if effects.is_empty() && can_prompt(output) {
+                    confirm_delete(&client, &name).await?;
+                }
             }
             client.topics().delete(&name).await?;
             output.print_result(&json!({"deleted": name}), format_args!("deleted topic {name}"))
@@ -174,7 +176,9 @@ async fn truncate(client: &Client, arguments: TruncateTopic, output: &mut Output
         (None, Some(time)) => (StartAt::Time(time.ms()), "the events stored before that time".to_owned()),
         (None, None) => (StartAt::Now, "all events".to_owned()),
     };
-    if !yes && can_prompt(output) {
+    let unhandled = if yes { Vec::new() } else { discards::of_deletion(client, &name, partition, before).await? };
+    discards::confirm(&unhandled, output).await?;
+    if !yes && unhandled.is_empty() && can_prompt(output) {
         let scope = partition.map_or_else(String::new, |partition| format!("partition {partition} of "));
         confirm(&format!("delete {events} from {scope}topic {name}?"), &format!("topic {name} was not truncated"))
             .await?;

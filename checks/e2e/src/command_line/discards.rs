@@ -10,6 +10,7 @@ pub(super) fn need_consent(node: &str) -> Result<()> {
         run(line)?;
     }
     run("topic configure jobs --retention 1h --retention-bytes 1GiB")?;
+    run("topic truncate jobs --before-time 1h")?;
 
     let directory = TempDir::with_prefix("weft-e2e-discards-")?;
     let file = directory.path().join("jobs.toml");
@@ -17,6 +18,10 @@ pub(super) fn need_consent(node: &str) -> Result<()> {
     let apply = format!("apply -f {}", file.display());
     for (line, expected) in [
         ("topic configure jobs --compacted", "up to 1 event that group slow has not handled"),
+        ("topic truncate jobs --all", "lose 1 event that group slow has not handled"),
+        ("topic delete jobs", "lose 1 event that group slow has not handled"),
+        ("group delete jobs slow", "deleted with 1 unhandled event"),
+        ("group configure jobs slow --filter type=nope", "skip up to 1 unhandled event"),
         (apply.as_str(), "up to 1 event that group slow has not handled"),
         (format!("{apply} --prune").as_str(), "group slow of topic jobs would be deleted with 1 unhandled event"),
     ] {

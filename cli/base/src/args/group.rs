@@ -79,7 +79,7 @@ pub enum Group {
         topic: String,
         /// Consumer group name.
         group: String,
-        /// Delete it even if visitors of a public service can then call its handler's path. Default: ask, or fail without a terminal.
+        /// Delete it even if it has unhandled events, or visitors can then call its handler's path. Default: ask, or fail without a terminal.
         #[arg(long, short)]
         yes: bool,
     },
@@ -179,6 +179,9 @@ pub struct ConfigureGroup {
     pub group: String,
     #[command(flatten)]
     pub settings: GroupFlags,
+    /// Narrow the filter even if the group has unhandled events. Default: ask, or fail without a terminal.
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// The delivery settings of a consumer group.

@@ -68,7 +68,7 @@ pub struct Bind {
     /// secrets, if it has any.
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
-    /// Replace a handler even if visitors of a public service can then call its path. Default: ask, or fail without a terminal.
+    /// Bind even if the filter skips unhandled events, or visitors can then call the former path. Default: ask, or fail without a terminal.
     #[arg(long, short)]
     pub yes: bool,
 }

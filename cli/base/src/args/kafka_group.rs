@@ -29,6 +29,9 @@ pub enum KafkaGroup {
     Delete {
         /// Kafka group ID.
         group: String,
+        /// Delete it even if it has unhandled events. Default: ask, or fail without a terminal.
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 

@@ -93,7 +93,7 @@ A key that is not UTF-8 is printed as key_base64.")]
     },
     /// Delete a topic's oldest events, up to an offset, a time or the end.
     ///
-    /// Consumer groups that are behind skip the deleted events. Prompts for confirmation when run on a terminal.
+    /// Prompts for confirmation on a terminal. Without one, fails if a group has not handled the events.
     #[command(after_help = "Examples:
   weft topic truncate orders --partition 0 --before-offset 1000
   weft topic truncate orders --before-time 30d
@@ -123,7 +123,8 @@ A key that is not UTF-8 is printed as key_base64.")]
     },
     /// Delete a topic and its events.
     ///
-    /// Prompts for confirmation when run on a terminal.
+    /// Prompts for confirmation on a terminal. Without one, fails if a group has unhandled events, or if visitors could then call
+    /// a handler's path.
     Delete {
         /// Topic name.
         name: String,

@@ -126,6 +126,14 @@ async fn side_effects(client: &Client, plan: &Plan) -> Result<Vec<String>, Failu
                         found.extend(discards::of_group(&client, &topic.name, &delete.name).await?);
                     }
                 }
+                Command::ConfigureGroup(change) => {
+                    if let Some(filter) = change.settings.as_ref().and_then(|settings| settings.filter.as_ref()) {
+                        found.extend(
+                            discards::of_filter(&client, &plan.topic_names[&change.topic], &change.name, filter)
+                                .await?,
+                        );
+                    }
+                }
                 // A plan unbinds a handler before it deletes its group or topic.
                 Command::BindHandler(bind) => {
                     let topic = &plan.topic_names[&bind.topic];

@@ -42,7 +42,11 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             output.print_result(&group_json(&group), text)
         }
         Command::Configure(configure) => {
-            let ConfigureGroup { topic, group: name, settings: flags } = *configure;
+            let ConfigureGroup { topic, group: name, settings: flags, yes } = *configure;
+            if !yes && let Some(filter) = &flags.filter {
+                discards::confirm(discards::of_filter(&client, &topic, &name, filter).await?.as_slice(), output)
+                    .await?;
+            }
             let group = client.groups().configure(&topic, &name, settings(flags)).await?;
             let text = settings_text(&group.settings.clone().unwrap_or_default());
             output.print_result(&group_json(&group), format_args!("group {name} of topic {topic}: {text}"))
@@ -80,7 +84,9 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Kafka(command) => kafka::run(command, &client, output).await,
         Command::Delete { topic, group, yes } => {
             if !yes {
-                discards::confirm(&exposures::of_handlers(&client, &topic, Some(&group), None).await?, output).await?;
+                let mut effects = exposures::of_handlers(&client, &topic, Some(&group), None).await?;
+                effects.extend(discards::of_group(&client, &topic, &group).await?);
+                discards::confirm(&effects, output).await?;
             }
             client.groups().delete(&topic, &group).await?;
             let object = json!({"deleted": group, "topic": topic});

@@ -12,12 +12,17 @@ use weft_cli_base::output::Output;
 use weft_sdk::Client;
 use weft_sdk::kafka_groups::{KafkaGroupOffset, KafkaGroupState};
 
+use crate::discards;
+
 pub(super) async fn run(command: Command, client: &Client, output: &mut Output) -> Result<(), Failure> {
     match command {
         Command::List { topic } => list::run(client, topic.as_deref(), output).await,
         Command::Describe { group } => describe::show(&client.kafka_groups().describe(&group).await?, output),
         Command::Seek(seek) => seek::run(&seek, client, output).await,
-        Command::Delete { group } => {
+        Command::Delete { group, yes } => {
+            if !yes {
+                discards::confirm(discards::of_kafka_group(client, &group).await?.as_slice(), output).await?;
+            }
             client.kafka_groups().delete(&group).await?;
             output.print_result(&json!({"deleted": group}), format_args!("deleted Kafka group {group}"))
         }
