@@ -16,7 +16,7 @@ use weft_proto::internal::v1::Hello;
 use super::frame::FrameReader;
 use super::hello::{self, HELLO_BYTES_MAX};
 use super::peers::{Link, Path, PeerSlot, Refusal, code};
-use super::{Inner, KIND_HELLO, Lane, LinkError, Peer, open_stream, tunnel};
+use super::{Inner, KIND_HELLO, Lane, LinkError, Peer, detour, open_stream};
 
 /// The node with the higher ID delays its first dial by this long, so that usually only one link is created.
 const FIRST_DIAL_DELAY: Duration = Duration::from_millis(200);
@@ -61,11 +61,11 @@ pub(super) async fn maintain(inner: Arc<Inner>, slot: Arc<PeerSlot>) {
     tokio::select! {
         biased;
         () = maintain_direct(&inner, &slot) => {}
-        () = tunnel::maintain(&inner, &slot) => {}
+        () = detour::maintain(&inner, &slot) => {}
     }
 }
 
-/// Dials until the peer has a direct link, also while a tunnel serves.
+/// Dials until the peer has a direct link, also while a detour serves.
 async fn maintain_direct(inner: &Arc<Inner>, slot: &Arc<PeerSlot>) {
     let mut links = slot.link.subscribe();
     if inner.me.id > slot.id && !slot.is_on_demand() {
@@ -263,7 +263,7 @@ pub(super) async fn accept(inner: Arc<Inner>) {
 pub(super) async fn accept_link(inner: &Arc<Inner>, incoming: quinn::Incoming, path: Path) {
     let from = match path {
         Path::Udp => incoming.remote_address().ip().to_string(),
-        Path::Tunnel => "a tunnel".to_owned(),
+        Path::Detour => "a detour".to_owned(),
     };
     if let Err(reason) = shake_hands(inner, incoming, path).await {
         inner.metrics.handshakes_failed.inc();

@@ -9,7 +9,7 @@
 //! A connection starts with a Hello in each direction. A peer is rejected if its name differs from its certificate, if
 //! it belongs to another cluster, if a running node has the same name or ID (`duplicates`), or if it runs on an old
 //! copy of its data directory (`starts`). Links are redialled until the peer is forgotten, except those with edge
-//! nodes, which exist only on demand. A peer that UDP does not reach is linked through a `tunnel`.
+//! nodes, which exist only on demand. A peer that UDP does not reach is linked through a `detour`.
 //!
 //! Each peer has a status ([`Verdict`]): up, suspect or dead. `weft_cluster_membership::link` derives it from traffic and pings. A
 //! TCP liveness connection (`tripwire`) triggers a probe as soon as the peer's process exits.
@@ -17,7 +17,7 @@
 //! # Invariants
 //!
 //! - At most one link per peer is used for new requests. If both nodes dial, both keep the link that the lower node ID
-//!   dialled. Of a direct link and one in a tunnel, both keep the newer.
+//!   dialled. Of a direct link and one in a detour, both keep the newer.
 //! - Only the link in use monitors a peer's status, and it corrects a status that an earlier link left.
 //! - On one link, the requests of a lane and Raft group that fit a frame reach the handler in the order in which they were first
 //!   polled. One that has failed with `Lost` may still arrive after later ones. Calls have no order.
@@ -49,6 +49,7 @@ mod certificate;
 mod clock;
 mod config;
 mod control;
+mod detour;
 mod dial;
 mod duplicates;
 mod frame;
@@ -70,7 +71,6 @@ mod tests;
 mod tls;
 mod transport;
 mod tripwire;
-mod tunnel;
 
 use bind::{bind_both, report};
 pub use config::{LinkConfig, MTU_MAX, MTU_MIN};
@@ -94,10 +94,10 @@ const KIND_SINGLE_REQUEST: u8 = 3;
 const KIND_TCP_CONTROL: u8 = 4;
 /// Stream kind: the control stream of a TCP connection for a lane's dedicated streams.
 const KIND_MULTIPLEXER_CONTROL: u8 = 5;
-/// Stream kind: a tunnel that the receiver relays to a third node.
+/// Stream kind: a detour that the receiver relays to a third node.
 const KIND_RELAY: u8 = 6;
-/// Stream kind: a tunnel that the sender relays from a third node.
-const KIND_TUNNEL: u8 = 7;
+/// Stream kind: a detour that the sender relays from a third node.
+const KIND_DETOUR: u8 = 7;
 /// The largest SWIM packet.
 const GOSSIP_BYTES_MAX: usize = 64 * 1024;
 /// How long `open` and `gossip` wait for a link that is not up.
@@ -438,7 +438,7 @@ impl Links {
     /// `NotSent(NodeId(0))` if no node responded, or `Refused` if either node rejects the other.
     pub async fn dial(&self, at: SocketAddr) -> Result<Peer, LinkError> {
         match self.inner.link_at(at) {
-            Some(link) if link.path == Path::Tunnel => Ok(link.peer.clone()),
+            Some(link) if link.path == Path::Detour => Ok(link.peer.clone()),
             _ => Ok(dial::dial(&self.inner, at).await?),
         }
     }
@@ -509,11 +509,11 @@ impl Links {
         slots.into_iter().filter(|slot| slot.current().is_none()).filter_map(of).collect()
     }
 
-    /// Returns the peers that are linked only through a tunnel.
-    pub fn tunnelled_peers(&self) -> BTreeSet<NodeId> {
+    /// Returns the peers that are linked only through a detour.
+    pub fn detoured_peers(&self) -> BTreeSet<NodeId> {
         let slots: Vec<_> = self.inner.table().slots.values().cloned().collect();
         let links = slots.iter().filter_map(|slot| slot.current());
-        links.filter(|link| link.path == Path::Tunnel).map(|link| link.peer.id).collect()
+        links.filter(|link| link.path == Path::Detour).map(|link| link.peer.id).collect()
     }
 
     /// Watches the status of all peers.

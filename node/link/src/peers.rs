@@ -54,7 +54,7 @@ pub(super) mod code {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Path {
     Udp,
-    Tunnel,
+    Detour,
 }
 
 /// One connection to a peer whose Hello was accepted.
@@ -441,7 +441,7 @@ impl Inner {
                 *current = Some(link.clone());
             }
             // A direct link can look healthy from one end.
-            Some(old) if (old.path, link.path) == (Path::Udp, Path::Tunnel) => {
+            Some(old) if (old.path, link.path) == (Path::Udp, Path::Detour) => {
                 superseded = Some((old, code::SILENT, "it responds only on another path"));
                 *current = Some(link.clone());
             }
@@ -465,8 +465,8 @@ impl Inner {
             peer = link.peer.name, node = %id, %generation, address = %link.peer.peer_address,
             dialled = link.dialled, "link up"
         );
-        if link.path == Path::Tunnel {
-            tracing::warn!(peer = link.peer.name, "UDP does not reach the peer, so its link uses a slower tunnel");
+        if link.path == Path::Detour {
+            tracing::warn!(peer = link.peer.name, "UDP does not reach the peer, so its link uses a slower detour");
         }
         self.set_verdict(&slot, &link.peer, Verdict::Up, "it is connected");
         self.tasks.spawn("link", super::serve::run(self.clone(), slot.clone(), link.clone()));
@@ -581,7 +581,7 @@ impl Inner {
             true
         });
         if is_news || verdict == Verdict::Dead {
-            // Wake the search for a tunnel, and the requests that are waiting for a dead peer's link, so that they fail.
+            // Wake the search for a detour, and the requests that are waiting for a dead peer's link, so that they fail.
             slot.link.send_modify(|_| {});
         }
         if !is_news {

@@ -13,16 +13,16 @@ use weft_host::instants::{SHARED_EVERY, shared};
 use weft_host::{BoxFuture, Stage};
 
 use super::clock::CLOCK_SEND_INTERVAL;
+use super::detour::{self, Detour};
 use super::frame::{FrameReader, FrameReceiver, FrameSender};
 use super::lane::FrameWriter;
 use super::mtu::MtuWatch;
 use super::peers::{Link, PeerSlot, code, log_dead};
 use super::stripe::Stripe;
 use super::transport::StreamHalves;
-use super::tunnel::{self, Tunnel};
 use super::{
-    GOSSIP_BYTES_MAX, Inner, KIND_MULTIPLEXER_CONTROL, KIND_RELAY, KIND_REQUESTS, KIND_SINGLE_REQUEST, KIND_STREAM,
-    KIND_TCP_CONTROL, KIND_TUNNEL, Lane, LinkStream, Verdict, lane, multiplex, pieces, tcp,
+    GOSSIP_BYTES_MAX, Inner, KIND_DETOUR, KIND_MULTIPLEXER_CONTROL, KIND_RELAY, KIND_REQUESTS, KIND_SINGLE_REQUEST,
+    KIND_STREAM, KIND_TCP_CONTROL, Lane, LinkStream, Verdict, lane, multiplex, pieces, tcp,
 };
 
 /// A ping that QUIC's own acknowledgement answers.
@@ -46,7 +46,7 @@ const USED_BYTES: u64 = 4 << 10;
 
 /// Runs a link to its end.
 ///
-/// The future is boxed, because its type would contain itself: a link serves tunnels, in which further links begin.
+/// The future is boxed, because its type would contain itself: a link serves detours, in which further links begin.
 pub(super) fn run(inner: Arc<Inner>, slot: Arc<PeerSlot>, link: Arc<Link>) -> BoxFuture<'static, ()> {
     Box::pin(run_to_end(inner, slot, link))
 }
@@ -330,9 +330,9 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
             KIND_MULTIPLEXER_CONTROL if link.has_stripes() => {
                 tcp::serve(inner, link, stripe, (send, receive), multiplex::serve).await;
             }
-            // The dialler sees the end of a failed tunnel, and logs it.
-            KIND_RELAY => drop(tunnel::relay(&inner, Tunnel::on_link(&link, (send, receive))).await),
-            KIND_TUNNEL => drop(tunnel::accept(&inner, Tunnel::on_link(&link, (send, receive))).await),
+            // The dialler sees the end of a failed detour, and logs it.
+            KIND_RELAY => drop(detour::relay(&inner, Detour::on_link(&link, (send, receive))).await),
+            KIND_DETOUR => drop(detour::accept(&inner, Detour::on_link(&link, (send, receive))).await),
             kind => inner.broken_stream(from, lane, &format!("it opened a stream of unknown kind {kind}")),
         }
     });

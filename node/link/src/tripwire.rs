@@ -10,8 +10,8 @@ use tokio::time::sleep;
 use weft_cluster_base::ids::NodeId;
 use weft_common::Backoff;
 
+use super::detour::{self, Detour};
 use super::peers::Link;
-use super::tunnel::{self, Tunnel};
 use super::{Inner, tcp};
 use weft_host::{Connection, Io, Listener};
 
@@ -57,7 +57,7 @@ pub(super) async fn maintain(inner: Arc<Inner>, link: Arc<Link>) {
     }
 }
 
-/// Accepts the liveness connections of links that peers dialled, and passes other connections on to `tcp` and `tunnel`.
+/// Accepts the liveness connections of links that peers dialled, and passes other connections on to `tcp` and `detour`.
 pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
     let permits = Arc::new(Semaphore::new(PENDING_MAX));
     loop {
@@ -77,9 +77,9 @@ pub(super) async fn accept(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
         inner.tasks.spawn("link tripwire", async move {
             let Connection { mut io, .. } = connection;
             let line = tokio::time::timeout(serving.config.handshake_timeout, read_line(&mut io)).await.ok().flatten();
-            if line.and_then(|line| parse(&line, tunnel::LINE_START)) == Some(serving.me.id.0) {
-                // The permit also bounds the handshakes in tunnels. The dialler logs a failure.
-                return drop(tunnel::accept(&serving, Tunnel::on_tcp(io)).await);
+            if line.and_then(|line| parse(&line, detour::LINE_START)) == Some(serving.me.id.0) {
+                // The permit also bounds the handshakes in detours. The dialler logs a failure.
+                return drop(detour::accept(&serving, Detour::on_tcp(io)).await);
             }
             drop(permit);
             if let Some(ticket) = line.and_then(|line| parse(&line, tcp::LINE_START)) {

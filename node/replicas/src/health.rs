@@ -194,7 +194,7 @@ fn sample(context: &Context, now: Instant, log_time: Millis, load: Option<NodeLo
         clock_jump_ms: context.links.local_time().jump_ms,
         log_time_lead_ms: context.links.lead_ms(log_time),
         is_certificate_expired: context.links.certificate_expired().is_some(),
-        tunnelled: context.links.tunnelled_peers(),
+        detoured: context.links.detoured_peers(),
         replicas: context.groups.all().into_iter().filter(|group| !group.is_stopped()).map(replica).collect(),
         knows_cluster: context.registry.check_caught_up().is_ok(),
         write_duration: context.storage.write_duration(),

@@ -150,11 +150,11 @@ features! {
     BatchedIds = 7,
     /// The registry rejects a change that makes one route public in two namespaces.
     ExclusivePublicRoutes = 7,
-    /// A node relays and accepts tunnels. This depends on the level that the node supports, not on the cluster's.
-    Tunnels = 7,
+    /// A node relays and accepts detours. This depends on the level that the node supports, not on the cluster's.
+    Detours = 7,
     /// A checkpoint stores the large parts of a shard's state separately, and rewrites only those that changed.
     CheckpointParts = 7,
-    /// Any node accepts the acks of polled deliveries, and a group records the consumers that its events have outlived.
+    /// Any node accepts the acks of polled deliveries, and a webhook can be bound without its handshake.
     ConsumerSessions = 7,
     /// A job can be postponed or cancelled, and a group can keep the results of its jobs.
     JobStates = 7,

@@ -47,7 +47,7 @@ fn p20_breaks_without_relays() {
 }
 
 #[test]
-fn a_tunnel_is_reported_and_is_left_once_the_link_works_again() {
+fn a_detour_is_reported_and_is_left_once_the_link_works_again() {
     let cut = Fault::Cut { nodes: [1, 2], lasts: ms(9_000) };
     run_scenario(plan(8806, ms(30_000), vec![(ms(0), cut)]), |shared| async move {
         connect(&shared).await;

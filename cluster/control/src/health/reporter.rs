@@ -50,8 +50,8 @@ pub struct NodeSample {
     pub log_time_lead_ms: u64,
     /// See `NodeHealth.is_certificate_expired`.
     pub is_certificate_expired: bool,
-    /// The peers that are linked only through a tunnel, which may depend on a third node.
-    pub tunnelled: BTreeSet<NodeId>,
+    /// The peers that are linked only through a detour, which may depend on a third node.
+    pub detoured: BTreeSet<NodeId>,
 }
 
 /// The state of one running replica.
@@ -107,7 +107,7 @@ impl HealthReporter {
         if lagging.is_empty() {
             self.fetched_before = sample.fetched_bytes;
         }
-        let unreachable = view.cut_off.union(&sample.tunnelled).filter(|node| !view.registry.is_outside_gossip(**node));
+        let unreachable = view.cut_off.union(&sample.detoured).filter(|node| !view.registry.is_outside_gossip(**node));
         let applied = view.registry.applied().map_or(0, |at| at.index);
         let is_registry_stale =
             sample.knows_cluster && self.staleness.observe(now, applied, sample.peers_registry_index);

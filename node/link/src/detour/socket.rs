@@ -1,4 +1,4 @@
-//! A QUIC endpoint whose packets travel in a tunnel, each after its length as a u16.
+//! A QUIC endpoint whose packets travel in a detour, each after its length as a u16.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, s
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::Tunnel;
+use super::Detour;
 use crate::peers::code;
 use crate::{Inner, MTU_MAX, tls};
 
@@ -24,26 +24,26 @@ const PACKETS_MAX: usize = 256;
 
 type Packet = Vec<u8>;
 
-/// An endpoint for one connection. Once this value is dropped, the tunnel ends with that connection.
-pub(super) struct TunnelEndpoint {
+/// An endpoint for one connection. Once this value is dropped, the detour ends with that connection.
+pub(super) struct DetourEndpoint {
     pub(super) quic: Endpoint,
     _handshake: DropGuard,
 }
 
-impl TunnelEndpoint {
-    pub(super) fn start(inner: &Inner, tunnel: Tunnel, server: Option<ServerConfig>) -> io::Result<TunnelEndpoint> {
+impl DetourEndpoint {
+    pub(super) fn start(inner: &Inner, detour: Detour, server: Option<ServerConfig>) -> io::Result<DetourEndpoint> {
         let (outgoing, unsent) = mpsc::channel(PACKETS_MAX);
         let (received, incoming) = mpsc::channel(PACKETS_MAX);
-        let socket = Arc::new(TunnelSocket { outgoing, incoming: Mutex::new(incoming) });
+        let socket = Arc::new(DetourSocket { outgoing, incoming: Mutex::new(incoming) });
         let config = tls::endpoint(&inner.host, &inner.config, &inner.me)?;
         let quic = Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime))?;
 
         let handshake = CancellationToken::new();
         let unused = wait_until_unused(quic.clone(), handshake.clone(), inner.closing.clone());
         let endpoint = quic.clone();
-        inner.tasks.spawn("link tunnel", async move {
-            let mut tunnel = tunnel;
-            let (reader, writer) = split(&mut tunnel.io);
+        inner.tasks.spawn("link detour", async move {
+            let mut detour = detour;
+            let (reader, writer) = split(&mut detour.io);
             tokio::select! {
                 _ = read_packets(reader, received) => {}
                 _ = write_packets(writer, unsent) => {}
@@ -51,9 +51,9 @@ impl TunnelEndpoint {
             }
             // QUIC must first read the last packets, which may give the peer's reason for closing.
             tokio::task::yield_now().await;
-            endpoint.close(code::SILENT, b"its tunnel has ended");
+            endpoint.close(code::SILENT, b"its detour has ended");
         });
-        Ok(TunnelEndpoint { quic, _handshake: handshake.drop_guard() })
+        Ok(DetourEndpoint { quic, _handshake: handshake.drop_guard() })
     }
 }
 
@@ -91,7 +91,7 @@ async fn write_packets(writer: impl AsyncWrite + Unpin, mut packets: mpsc::Recei
 }
 
 #[derive(Debug)]
-struct TunnelSocket {
+struct DetourSocket {
     outgoing: mpsc::Sender<Packet>,
     incoming: Mutex<mpsc::Receiver<Packet>>,
 }
@@ -105,7 +105,7 @@ impl UdpPoller for AlwaysWritable {
     }
 }
 
-impl AsyncUdpSocket for TunnelSocket {
+impl AsyncUdpSocket for DetourSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(AlwaysWritable)
     }
@@ -121,7 +121,7 @@ impl AsyncUdpSocket for TunnelSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        // After the tunnel's end, its task closes the endpoint.
+        // After the detour's end, its task closes the endpoint.
         let Poll::Ready(Some(packet)) = self.incoming.lock().poll_recv(cx) else { return Poll::Pending };
         let len = packet.len().min(buffers[0].len());
         buffers[0][..len].copy_from_slice(&packet[..len]);
