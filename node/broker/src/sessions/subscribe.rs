@@ -677,7 +677,9 @@ mod tests {
         let start = StartAt::Now.into();
         let open = SubscribeOpen { topic, group, start, ..SubscribeOpen::default() };
         let caller = Caller::anonymous;
-        let join = async || open_subscription(&sessions, caller(), open.clone(), false).await.expect("it may join").0;
+        let join = async || {
+            open_subscription(&sessions, caller(), open.clone(), ClientKind::Native).await.expect("it may join").0
+        };
         let mut first = join().await;
         assert!(!first.has_all_epochs(), "no shard has reported its epoch yet");
         while !first.has_all_epochs() {

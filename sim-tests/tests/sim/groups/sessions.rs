@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{WebSocketStream, client_async};
 use turmoil::net::TcpStream;
+use weft_proto::v1::GroupOrder;
 use weft_sdk::{Ack, Client, Event, GroupSettings, Retention, StartAt, event};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::queries::{connect, create_topic};
@@ -62,6 +63,23 @@ fn polls_reach_every_partition_and_are_settled_through_any_node() {
             settle(&shared.servers[turn % 3], "ack", &events).await?;
         }
         assert!(counts.len() == 8 && counts.values().all(|count| *count >= 4), "{counts:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_poll_for_ten_gets_ten_from_the_one_partition_with_a_backlog() {
+    run_scenario(Plan::calm(4334), |shared| async move {
+        let settings = GroupSettings { order: Some(GroupOrder::None.into()), ..GroupSettings::default() };
+        backlog(&shared, 8, settings, (0..300).map(|_| "one".to_owned())).await?;
+        let mut sizes = Vec::new();
+        for _ in 0..20 {
+            let events = poll(&shared.servers[0], 10).await?;
+            settle(&shared.servers[0], "ack", &events).await?;
+            sizes.push(events.len());
+        }
+        // The first polls find out which shards have events.
+        assert_eq!(sizes[10..], [10; 10], "{sizes:?}");
         Ok(())
     });
 }

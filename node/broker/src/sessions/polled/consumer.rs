@@ -162,7 +162,7 @@ impl PolledConsumer {
     }
 
     /// Leaves the group. Clients can settle the events that they have fetched through another node, until their ack deadline.
-    pub fn lend(mut self) {
+    pub fn lend(self) {
         self.frames.lend(self.fetched.ranges());
         self.leave();
     }

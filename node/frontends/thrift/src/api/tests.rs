@@ -355,7 +355,8 @@ async fn a_client_settles_its_events_after_reconnecting() {
 
     drop(first);
     let tokens = vec![taken[0].token.clone()];
-    let claimed = async { while second.call::<()>("extend", vec![tokens.write(Form::Plain)]).await.is_err() {} };
+    let claimed =
+        async { while second.call::<()>("extend", vec![tokens.clone().write(Form::Plain)]).await.is_err() {} };
     timeout(TIMEOUT, claimed).await.expect("the node has noticed the closed connection");
     second.ack(&[&taken[0]]).await.expect("acked");
     let next = second.poll("g", 1).await.expect("the next of its key");
