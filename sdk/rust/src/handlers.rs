@@ -217,6 +217,11 @@ pub fn retry(after: Duration) -> HandleResponse {
     HandleResponse { verdict: Verdict::Retry.into(), delay_ms, ..HandleResponse::default() }
 }
 
+/// Like [`retry`], without using an attempt.
+pub fn postpone(delay: Duration) -> HandleResponse {
+    HandleResponse { postpone: true, ..retry(delay) }
+}
+
 /// Returns a response that moves the event to the group's dead-letter topic.
 pub fn park(reason: impl Into<String>) -> HandleResponse {
     HandleResponse { verdict: Verdict::Park.into(), reason: reason.into(), ..HandleResponse::default() }

@@ -212,6 +212,11 @@ impl ConsumerSession {
         self.release(|held| held.arrived + if held.delivery.suspect { suspect } else { ordinary } <= now)
     }
 
+    /// Returns the delivery of a cancelled job, if the client has not received it.
+    pub fn release_cancelled(&mut self, partition: u32, offset: u64) -> Vec<Delivery> {
+        self.release(|held| (held.delivery.partition, held.delivery.offset) == (partition, offset))
+    }
+
     /// Returns all deliveries that the client has not received.
     pub fn release_all(&mut self) -> Vec<Delivery> {
         self.release(|_| true)

@@ -431,7 +431,13 @@ impl Subscription {
                 }
             }
             deliver_response::Frame::Epoch(frame) => self.begin_epoch(frame),
-            deliver_response::Frame::Cancelled(frame) => self.respond(subscribe_response::Frame::Cancelled(frame)),
+            deliver_response::Frame::Cancelled(job) => {
+                let held = self.session.release_cancelled(job.partition, job.offset);
+                if held.is_empty() {
+                    self.respond(subscribe_response::Frame::Cancelled(job));
+                }
+                self.return_to_group(&held);
+            }
             deliver_response::Frame::AppliedIndex(_) => {}
             deliver_response::Frame::Gone(error) if rejections::is_lost(&error) => self.on_loss(error),
             deliver_response::Frame::Gone(error) => self.missed = Some(error),

@@ -445,6 +445,7 @@ mod tests {
             reason: "r".into(),
             result: Some(Event::default()),
             delay_ms: 5,
+            postpone: true,
             outputs: Vec::new(),
         };
         let batch = HandleBatchResponse { responses: vec![one.clone(), one.clone()] };

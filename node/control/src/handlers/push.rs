@@ -437,6 +437,7 @@ impl<'a> PushSession<'a> {
             }
             deliver_response::Frame::Ack(answer) => self.on_ack_answer(answer),
             deliver_response::Frame::Epoch(frame) => self.on_epoch(&frame),
+            deliver_response::Frame::Cancelled(job) => self.on_cancelled((job.partition, job.offset)),
             deliver_response::Frame::Gone(error) => {
                 let PushSpec { topic_name: topic, group_name: group, .. } = &*self.push.spec;
                 tracing::debug!(topic, group, reason = error.message, "the shard ended the handler's delivery stream");

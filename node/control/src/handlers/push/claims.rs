@@ -55,6 +55,22 @@ impl PushSession<'_> {
         lost.into_iter().for_each(|position| self.forget(position));
     }
 
+    /// Gives up a cancelled job. A call with a batch continues, because the other events need it.
+    pub(super) fn on_cancelled(&mut self, position: (u32, u64)) {
+        let is_job = |partition, offset| (partition, offset) == position;
+        let call = self.targets.iter().find(|call| is_job(call.first.partition, call.first.first));
+        if let Some(call) = call
+            && self.limits.events_max == 1
+        {
+            call.cancel.cancel();
+        }
+        let index = self.waiting.iter().position(|held| is_job(held.delivery.partition, held.delivery.offset));
+        if let Some(held) = index.and_then(|index| self.waiting.remove(index)) {
+            self.refund(&held);
+        }
+        self.forget(position);
+    }
+
     /// Returns the waiting events to the group, without using an attempt.
     pub(super) fn release_waiting(&mut self) {
         for held in std::mem::take(&mut self.waiting) {

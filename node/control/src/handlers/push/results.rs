@@ -148,6 +148,7 @@ impl PushSession<'_> {
 }
 
 fn nack(range: OffsetRange, response: HandleResponse) -> NackFrame {
-    let HandleResponse { verdict, delay_ms, reason, .. } = response;
-    NackFrame { ranges: vec![range], delay_ms, park: verdict == Verdict::Park as i32, reason, ..NackFrame::default() }
+    let HandleResponse { verdict, delay_ms, reason, postpone, .. } = response;
+    let park = verdict == Verdict::Park as i32;
+    NackFrame { ranges: vec![range], delay_ms, park, postpone: postpone && !park, reason, ..NackFrame::default() }
 }

@@ -60,7 +60,14 @@ pub(super) fn read(
     match retry_after.filter(|_| head.status == StatusCode::SERVICE_UNAVAILABLE) {
         Some(delay) => {
             let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
-            Ok(HandleResponse { verdict: Verdict::Retry.into(), delay_ms, reason, ..HandleResponse::default() })
+            let postpone = text(&head.headers, VERDICT).eq_ignore_ascii_case("postpone");
+            Ok(HandleResponse {
+                verdict: Verdict::Retry.into(),
+                delay_ms,
+                reason,
+                postpone,
+                ..HandleResponse::default()
+            })
         }
         None => Err(InvokeError { sent: true, reason }),
     }

@@ -149,6 +149,10 @@ impl Consumer {
                     let acked = json!({"type": "acked", "ack": request_id, "refused": refused});
                     out.send(acked.to_string().into(), 0).await?;
                 }
+                Some(Frame::Cancelled(job)) => {
+                    let cancelled = json!({"type": "cancelled", "partition": job.partition, "offset": job.offset});
+                    out.send(cancelled.to_string().into(), 0).await?;
+                }
                 _ => {}
             }
         }
