@@ -99,13 +99,14 @@ async fn open(directory: &Path, key: Option<&str>) -> Result<BackupLocation, Err
 }
 
 fn new_key() -> String {
-    age::x25519::Identity::generate().to_string().expose_secret().to_owned()
+    age::pq::Identity::generate().to_string().expose_secret().to_owned()
 }
 
 #[tokio::test]
 async fn encrypted_backups_are_listed_verified_and_pruned() -> Result<(), Box<dyn std::error::Error>> {
-    let post_quantum = age::pq::Identity::generate().to_string().expose_secret().to_owned();
-    for key in [format!("# created today\n{}\n", new_key()), post_quantum] {
+    // A published X25519 key from the tests of age.
+    let classic = "# created today\nAGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33\n";
+    for key in [classic.to_owned(), new_key()] {
         let directory = tempfile::tempdir()?;
         let location = open(directory.path(), Some(&key)).await?;
         location.claim().await?;
