@@ -148,7 +148,7 @@ features! {
     WantedReplication = 7,
     /// Batches with several event IDs are deduplicated, no ID is evicted, and topics that deduplicate can gain partitions.
     BatchedIds = 7,
-    /// The registry rejects a change that makes one route public in two namespaces.
+    /// The registry rejects a change that makes overlapping routes public in two namespaces.
     ExclusivePublicRoutes = 7,
     /// A node relays and accepts detours. This depends on the level that the node supports, not on the cluster's.
     Detours = 7,
@@ -158,12 +158,12 @@ features! {
     ConsumerSessions = 7,
     /// A job can be postponed or cancelled, and a group can keep the results of its jobs.
     JobStates = 7,
-    /// A switch expires until its source is sealed, and carries the source's term.
+    /// A switch expires until its source is sealed, and carries the source's term, locks and awaited events. A mirror stores its selection.
     ExpiringSwitches = 7,
     /// A topic's size limit applies to compressed Kafka batches.
     CompressedBatchLimits = 7,
     /// A topic accepts no publishes while it is being restored.
     ReadOnlyRestores = 7,
-    /// The registry rejects public routes of two namespaces that overlap, and event IDs and producers belong to their publisher.
+    /// Event IDs and producer names belong to their publisher, and the registry rejects closing a path that stays public.
     TenantScopes = 7,
 }
