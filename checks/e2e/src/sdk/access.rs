@@ -91,6 +91,18 @@ pub(super) struct IssuedToken {
 
 /// Creates a token that may publish and subscribe to one topic.
 pub(super) fn issue_token(suite: &Suite, topic: &str) -> Result<IssuedToken> {
-    suite.cli(&["role", "set", topic, "--allow", "publish", "--allow", "subscribe", "--topic", topic])?;
+    suite.cli(&[
+        "role",
+        "set",
+        topic,
+        "--allow",
+        "publish",
+        "--allow",
+        "subscribe",
+        "--topic",
+        topic,
+        "--group",
+        "*",
+    ])?;
     Ok(serde_json::from_str(&suite.cli(&["--json", "token", "create", topic, "--role", topic])?)?)
 }

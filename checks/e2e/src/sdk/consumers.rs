@@ -131,7 +131,7 @@ pub(super) async fn stale_delivery(suite: &Suite, client: &DriverClient<'_>) -> 
     let cancelled = consumer.next("cancelled").await?;
     ensure!(position(&cancelled).1 == 1, "the wrong handler was cancelled: {cancelled}");
     // The redelivery may be sleeping again. Deleting the group ends it.
-    suite.cli(&["group", "delete", topic, "g"])?;
+    suite.cli(&["group", "delete", topic, "g", "--yes"])?;
     consumer.fails_with("UNKNOWN_GROUP").await
 }
 

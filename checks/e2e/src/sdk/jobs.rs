@@ -29,7 +29,7 @@ pub(super) async fn start_endless(client: &DriverClient<'_>, topic: &str, keys: 
 
 /// Deletes the group, because closing a worker would wait for its endless jobs.
 pub(super) async fn end_endless(suite: &Suite, topic: &str, worker: Operation) -> Result<()> {
-    suite.cli(&["group", "delete", topic, "g"])?;
+    suite.cli(&["group", "delete", topic, "g", "--yes"])?;
     worker.fails_with("UNKNOWN_GROUP").await
 }
 

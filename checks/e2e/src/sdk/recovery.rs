@@ -195,7 +195,7 @@ pub(super) async fn restored_permission(suite: &Suite, admin: &DriverClient<'_>)
     let client = suite.connect(admin.driver, "denied", json!({ "token": token })).await?;
     let subscribers = Subscribers::start(&client, &topic).await?;
 
-    suite.cli(&["role", "set", &topic, "--allow", "subscribe", "--topic", &topic])?;
+    suite.cli(&["role", "set", &topic, "--allow", "subscribe", "--topic", &topic, "--group", "*"])?;
     let is_denied =
         |result: &Value| result["error"]["code"] == "PERMISSION_DENIED" && result["error"]["retry"] == "NEVER";
     publish_until(&client, &topic, "denied", is_denied).await?;
@@ -207,6 +207,6 @@ pub(super) async fn restored_permission(suite: &Suite, admin: &DriverClient<'_>)
     let end = suite.admin.topics().describe(&topic).await?.partitions[0].end_offset;
     ensure!(end == stored, "a denied event was stored");
 
-    suite.cli(&["role", "set", &topic, "--allow", "publish,subscribe", "--topic", &topic])?;
+    suite.cli(&["role", "set", &topic, "--allow", "publish,subscribe", "--topic", &topic, "--group", "*"])?;
     subscribers.recover().await
 }

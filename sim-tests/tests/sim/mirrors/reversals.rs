@@ -320,7 +320,7 @@ async fn switch_with_live_clients(mut sites: Sites, has_faults: bool) -> turmoil
                 let _ = timeout(ms(sites.source.kafka.random(100..2_000)), sites.switch()).await;
                 strike(&sites, 3 * (sites.source.kafka.random(0..2) as usize));
             }
-            let is_complete = |report: &mirror::PromoteReport| report.is_redirected;
+            let is_complete = |report: &mirror::PromoteReport| report.redirected != mirror::RedirectedClients::None;
             eventually(&format!("switch {switch} completes"), async || sites.switch().await.ok().filter(is_complete))
                 .await;
             sites = sites.reversed();
