@@ -21,6 +21,57 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// With a lease, a write mode below SEALED ends 10 seconds after the last request, so that a killed switch does not stop a cluster.
+type WriteModeLease int32
+
+const (
+	WriteModeLease_WRITE_MODE_LEASE_UNSPECIFIED WriteModeLease = 0
+	WriteModeLease_WRITE_MODE_LEASE_BEGIN       WriteModeLease = 1
+	// Fails with FAILED_PRECONDITION if the switch's write mode has ended.
+	WriteModeLease_WRITE_MODE_LEASE_RENEW WriteModeLease = 2
+)
+
+// Enum value maps for WriteModeLease.
+var (
+	WriteModeLease_name = map[int32]string{
+		0: "WRITE_MODE_LEASE_UNSPECIFIED",
+		1: "WRITE_MODE_LEASE_BEGIN",
+		2: "WRITE_MODE_LEASE_RENEW",
+	}
+	WriteModeLease_value = map[string]int32{
+		"WRITE_MODE_LEASE_UNSPECIFIED": 0,
+		"WRITE_MODE_LEASE_BEGIN":       1,
+		"WRITE_MODE_LEASE_RENEW":       2,
+	}
+)
+
+func (x WriteModeLease) Enum() *WriteModeLease {
+	p := new(WriteModeLease)
+	*p = x
+	return p
+}
+
+func (x WriteModeLease) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (WriteModeLease) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_backups_proto_enumTypes[0].Descriptor()
+}
+
+func (WriteModeLease) Type() protoreflect.EnumType {
+	return &file_weft_v1_backups_proto_enumTypes[0]
+}
+
+func (x WriteModeLease) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use WriteModeLease.Descriptor instead.
+func (WriteModeLease) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{0}
+}
+
 type ExportPartitionRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -1109,8 +1160,10 @@ type CutPage struct {
 	// Their encoding is not part of the API.
 	Sessions         []*CutSession `protobuf:"bytes,7,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	TransactionalIds [][]byte      `protobuf:"bytes,8,rep,name=transactional_ids,json=transactionalIds,proto3" json:"transactional_ids,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The events whose publishers wait with HANDLED, under the same conditions.
+	Awaited       [][]byte `protobuf:"bytes,9,rep,name=awaited,proto3" json:"awaited,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CutPage) Reset() {
@@ -1195,6 +1248,13 @@ func (x *CutPage) GetSessions() []*CutSession {
 func (x *CutPage) GetTransactionalIds() [][]byte {
 	if x != nil {
 		return x.TransactionalIds
+	}
+	return nil
+}
+
+func (x *CutPage) GetAwaited() [][]byte {
+	if x != nil {
+		return x.Awaited
 	}
 	return nil
 }
@@ -2790,8 +2850,10 @@ type AttachMirror struct {
 	// See `MirrorStatus.source`. Fails with FAILED_PRECONDITION if the mirror has another.
 	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
 	// Replaces the current holder. During a switch, only another switch can.
-	TakesOver     bool `protobuf:"varint,2,opt,name=takes_over,json=takesOver,proto3" json:"takes_over,omitempty"`
-	IsSwitch      bool `protobuf:"varint,3,opt,name=is_switch,json=isSwitch,proto3" json:"is_switch,omitempty"`
+	TakesOver bool `protobuf:"varint,2,opt,name=takes_over,json=takesOver,proto3" json:"takes_over,omitempty"`
+	IsSwitch  bool `protobuf:"varint,3,opt,name=is_switch,json=isSwitch,proto3" json:"is_switch,omitempty"`
+	// Replaces `MirrorStatus.selection`. At most 64 KiB. Ignored below feature level 7.
+	Selection     *MirrorSelection `protobuf:"bytes,4,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2845,6 +2907,13 @@ func (x *AttachMirror) GetIsSwitch() bool {
 		return x.IsSwitch
 	}
 	return false
+}
+
+func (x *AttachMirror) GetSelection() *MirrorSelection {
+	if x != nil {
+		return x.Selection
+	}
+	return nil
 }
 
 // A heartbeat of the holder.
@@ -3002,7 +3071,9 @@ type MirroredTopic struct {
 	// The topic that was copied first. A new copy takes its Kafka topic ID.
 	Origin *TopicOrigin `protobuf:"bytes,6,opt,name=origin,proto3" json:"origin,omitempty"`
 	// See `PartitionExport`. A promotion continues above it.
-	FirstEpoch    uint32 `protobuf:"varint,7,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"`
+	FirstEpoch uint32 `protobuf:"varint,7,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"`
+	// In a planned switch, the highest Raft term of the topic's partitions. Ignored below feature level 7.
+	Term          uint32 `protobuf:"varint,8,opt,name=term,proto3" json:"term,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3082,6 +3153,13 @@ func (x *MirroredTopic) GetOrigin() *TopicOrigin {
 func (x *MirroredTopic) GetFirstEpoch() uint32 {
 	if x != nil {
 		return x.FirstEpoch
+	}
+	return 0
+}
+
+func (x *MirroredTopic) GetTerm() uint32 {
+	if x != nil {
+		return x.Term
 	}
 	return 0
 }
@@ -3354,7 +3432,9 @@ type MirrorStep struct {
 	// Discards the events that `bounds` exclude, and rejects further ones.
 	IsFinal bool `protobuf:"varint,6,opt,name=is_final,json=isFinal,proto3" json:"is_final,omitempty"`
 	// `CutSession.state` of the sessions to continue.
-	Sessions      [][]byte `protobuf:"bytes,7,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	Sessions [][]byte `protobuf:"bytes,7,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	// The partition's part of `CutPage.awaited`, with this cluster's group IDs. Ignored below feature level 7.
+	Awaited       [][]byte `protobuf:"bytes,8,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3434,6 +3514,13 @@ func (x *MirrorStep) GetIsFinal() bool {
 func (x *MirrorStep) GetSessions() [][]byte {
 	if x != nil {
 		return x.Sessions
+	}
+	return nil
+}
+
+func (x *MirrorStep) GetAwaited() [][]byte {
+	if x != nil {
+		return x.Awaited
 	}
 	return nil
 }
@@ -3657,7 +3744,11 @@ type SetWriteModeRequest struct {
 	SwitchId *SwitchId `protobuf:"bytes,2,opt,name=switch_id,json=switchId,proto3" json:"switch_id,omitempty"`
 	// Sends the cluster's clients to the standby, instead of changing the mode. Fails with FAILED_PRECONDITION unless that
 	// switch has sealed the cluster. A request that allows writes ends the redirect.
-	Redirect      *ClusterRedirect `protobuf:"bytes,3,opt,name=redirect,proto3" json:"redirect,omitempty"`
+	Redirect *ClusterRedirect `protobuf:"bytes,3,opt,name=redirect,proto3" json:"redirect,omitempty"`
+	// Ignored below feature level 7.
+	Lease WriteModeLease `protobuf:"varint,4,opt,name=lease,proto3,enum=weft.v1.WriteModeLease" json:"lease,omitempty"`
+	// Set by nodes. Allows writes, unless the lease was renewed after this registry index.
+	ExpiredLease  uint64 `protobuf:"varint,5,opt,name=expired_lease,json=expiredLease,proto3" json:"expired_lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3711,6 +3802,20 @@ func (x *SetWriteModeRequest) GetRedirect() *ClusterRedirect {
 		return x.Redirect
 	}
 	return nil
+}
+
+func (x *SetWriteModeRequest) GetLease() WriteModeLease {
+	if x != nil {
+		return x.Lease
+	}
+	return WriteModeLease_WRITE_MODE_LEASE_UNSPECIFIED
+}
+
+func (x *SetWriteModeRequest) GetExpiredLease() uint64 {
+	if x != nil {
+		return x.ExpiredLease
+	}
+	return 0
 }
 
 // Identifies a planned switch.
@@ -4146,7 +4251,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x0eReadCutRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x12\n" +
-	"\x04page\x18\x03 \x01(\rR\x04page\"\xf6\x02\n" +
+	"\x04page\x18\x03 \x01(\rR\x04page\"\x90\x03\n" +
 	"\aCutPage\x125\n" +
 	"\n" +
 	"partitions\x18\x01 \x03(\v2\x15.weft.v1.CutPartitionR\n" +
@@ -4157,7 +4262,8 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\tschedules\x18\x05 \x03(\v2\x14.weft.v1.CutScheduleR\tschedules\x12\x1b\n" +
 	"\tis_sealed\x18\x06 \x01(\bR\bisSealed\x12/\n" +
 	"\bsessions\x18\a \x03(\v2\x13.weft.v1.CutSessionR\bsessions\x12+\n" +
-	"\x11transactional_ids\x18\b \x03(\fR\x10transactionalIds\"V\n" +
+	"\x11transactional_ids\x18\b \x03(\fR\x10transactionalIds\x12\x18\n" +
+	"\aawaited\x18\t \x03(\fR\aawaited\"V\n" +
 	"\n" +
 	"CutSession\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
@@ -4269,12 +4375,13 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x10OriginalGroupIds\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\x12\x10\n" +
-	"\x03ids\x18\x03 \x03(\rR\x03ids\"b\n" +
+	"\x03ids\x18\x03 \x03(\rR\x03ids\"\x9a\x01\n" +
 	"\fAttachMirror\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1d\n" +
 	"\n" +
 	"takes_over\x18\x02 \x01(\bR\ttakesOver\x12\x1b\n" +
-	"\tis_switch\x18\x03 \x01(\bR\bisSwitch\"\xdb\x01\n" +
+	"\tis_switch\x18\x03 \x01(\bR\bisSwitch\x126\n" +
+	"\tselection\x18\x04 \x01(\v2\x18.weft.v1.MirrorSelectionR\tselection\"\xdb\x01\n" +
 	"\fMirrorReport\x12\x18\n" +
 	"\aproblem\x18\x01 \x01(\tR\aproblem\x12\x1d\n" +
 	"\n" +
@@ -4287,7 +4394,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x05round\x18\x06 \x01(\v2\x14.weft.v1.MirrorRoundR\x05round\"8\n" +
 	"\fMirroredName\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x9e\x02\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xb2\x02\n" +
 	"\rMirroredTopic\x12*\n" +
 	"\bsettings\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\bsettings\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\x06R\bidentity\x12\x1d\n" +
@@ -4297,7 +4404,8 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\foffset_floor\x18\x05 \x01(\x04R\voffsetFloor\x12,\n" +
 	"\x06origin\x18\x06 \x01(\v2\x14.weft.v1.TopicOriginR\x06origin\x12\x1f\n" +
 	"\vfirst_epoch\x18\a \x01(\rR\n" +
-	"firstEpoch\"B\n" +
+	"firstEpoch\x12\x12\n" +
+	"\x04term\x18\b \x01(\rR\x04term\"B\n" +
 	"\vTopicOrigin\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x14\n" +
@@ -4315,7 +4423,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\tpartition\x18\x02 \x01(\rR\tpartition\x12+\n" +
 	"\x05chunk\x18\x03 \x01(\v2\x15.weft.v1.RestoreChunkR\x05chunk\x12'\n" +
 	"\x04step\x18\x04 \x01(\v2\x13.weft.v1.MirrorStepR\x04step\x12,\n" +
-	"\x05ticks\x18\x05 \x01(\v2\x16.weft.v1.RestoredTicksR\x05ticks\"\xe9\x01\n" +
+	"\x05ticks\x18\x05 \x01(\v2\x16.weft.v1.RestoredTicksR\x05ticks\"\x83\x02\n" +
 	"\n" +
 	"MirrorStep\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1f\n" +
@@ -4327,7 +4435,8 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"sourceMark\x12-\n" +
 	"\x06bounds\x18\x05 \x01(\v2\x15.weft.v1.MirrorBoundsR\x06bounds\x12\x19\n" +
 	"\bis_final\x18\x06 \x01(\bR\aisFinal\x12\x1a\n" +
-	"\bsessions\x18\a \x03(\fR\bsessions\"\xa8\x02\n" +
+	"\bsessions\x18\a \x03(\fR\bsessions\x12\x18\n" +
+	"\aawaited\x18\b \x03(\fR\aawaited\"\xa8\x02\n" +
 	"\fMirrorBounds\x12!\n" +
 	"\fstart_offset\x18\x01 \x01(\x04R\vstartOffset\x12\x1d\n" +
 	"\n" +
@@ -4349,11 +4458,13 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\rMirroredEvent\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1e\n" +
-	"\vlog_time_ms\x18\x03 \x01(\x03R\tlogTimeMs\"\xa3\x01\n" +
+	"\vlog_time_ms\x18\x03 \x01(\x03R\tlogTimeMs\"\xf7\x01\n" +
 	"\x13SetWriteModeRequest\x12&\n" +
 	"\x04mode\x18\x01 \x01(\x0e2\x12.weft.v1.WriteModeR\x04mode\x12.\n" +
 	"\tswitch_id\x18\x02 \x01(\v2\x11.weft.v1.SwitchIdR\bswitchId\x124\n" +
-	"\bredirect\x18\x03 \x01(\v2\x18.weft.v1.ClusterRedirectR\bredirect\"f\n" +
+	"\bredirect\x18\x03 \x01(\v2\x18.weft.v1.ClusterRedirectR\bredirect\x12-\n" +
+	"\x05lease\x18\x04 \x01(\x0e2\x17.weft.v1.WriteModeLeaseR\x05lease\x12#\n" +
+	"\rexpired_lease\x18\x05 \x01(\x04R\fexpiredLease\"f\n" +
 	"\bSwitchId\x12,\n" +
 	"\x12standby_cluster_id\x18\x01 \x01(\x06R\x10standbyClusterId\x12\x16\n" +
 	"\x06mirror\x18\x02 \x01(\tR\x06mirror\x12\x14\n" +
@@ -4371,7 +4482,11 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x1eRestoreTransactionalIdsRequest\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12+\n" +
 	"\x11transactional_ids\x18\x02 \x03(\fR\x10transactionalIds\"!\n" +
-	"\x1fRestoreTransactionalIdsResponse2\xd0\t\n" +
+	"\x1fRestoreTransactionalIdsResponse*j\n" +
+	"\x0eWriteModeLease\x12 \n" +
+	"\x1cWRITE_MODE_LEASE_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16WRITE_MODE_LEASE_BEGIN\x10\x01\x12\x1a\n" +
+	"\x16WRITE_MODE_LEASE_RENEW\x10\x022\xd0\t\n" +
 	"\aBackups\x12L\n" +
 	"\x0fExportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n" +
 	"\fRestoreTopic\x12\x1c.weft.v1.RestoreTopicRequest\x1a\x1d.weft.v1.RestoreTopicResponse\x12N\n" +
@@ -4403,178 +4518,183 @@ func file_weft_v1_backups_proto_rawDescGZIP() []byte {
 	return file_weft_v1_backups_proto_rawDescData
 }
 
+var file_weft_v1_backups_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_weft_v1_backups_proto_goTypes = []any{
-	(*ExportPartitionRequest)(nil),          // 0: weft.v1.ExportPartitionRequest
-	(*PartitionExport)(nil),                 // 1: weft.v1.PartitionExport
-	(*PendingRedeliveries)(nil),             // 2: weft.v1.PendingRedeliveries
-	(*RestoreTopicRequest)(nil),             // 3: weft.v1.RestoreTopicRequest
-	(*RestoreTopicResponse)(nil),            // 4: weft.v1.RestoreTopicResponse
-	(*RestoreTopicsRequest)(nil),            // 5: weft.v1.RestoreTopicsRequest
-	(*RestoredTopic)(nil),                   // 6: weft.v1.RestoredTopic
-	(*RestoreTopicsResponse)(nil),           // 7: weft.v1.RestoreTopicsResponse
-	(*RestorePartitionRequest)(nil),         // 8: weft.v1.RestorePartitionRequest
-	(*RestoredTicks)(nil),                   // 9: weft.v1.RestoredTicks
-	(*RestoreChunk)(nil),                    // 10: weft.v1.RestoreChunk
-	(*RestoreProgress)(nil),                 // 11: weft.v1.RestoreProgress
-	(*TakeCutRequest)(nil),                  // 12: weft.v1.TakeCutRequest
-	(*Cut)(nil),                             // 13: weft.v1.Cut
-	(*ReadCutRequest)(nil),                  // 14: weft.v1.ReadCutRequest
-	(*CutPage)(nil),                         // 15: weft.v1.CutPage
-	(*CutSession)(nil),                      // 16: weft.v1.CutSession
-	(*CutSchedule)(nil),                     // 17: weft.v1.CutSchedule
-	(*CutPartition)(nil),                    // 18: weft.v1.CutPartition
-	(*CutTickets)(nil),                      // 19: weft.v1.CutTickets
-	(*CutCursor)(nil),                       // 20: weft.v1.CutCursor
-	(*CutKafkaOffset)(nil),                  // 21: weft.v1.CutKafkaOffset
-	(*HoldRetentionRequest)(nil),            // 22: weft.v1.HoldRetentionRequest
-	(*HoldRetentionResponse)(nil),           // 23: weft.v1.HoldRetentionResponse
-	(*OffsetHistory)(nil),                   // 24: weft.v1.OffsetHistory
-	(*RestoreHistoriesRequest)(nil),         // 25: weft.v1.RestoreHistoriesRequest
-	(*RestoreHistoriesResponse)(nil),        // 26: weft.v1.RestoreHistoriesResponse
-	(*ExportTokensRequest)(nil),             // 27: weft.v1.ExportTokensRequest
-	(*SavedTokens)(nil),                     // 28: weft.v1.SavedTokens
-	(*SavedToken)(nil),                      // 29: weft.v1.SavedToken
-	(*RestoreTokensResponse)(nil),           // 30: weft.v1.RestoreTokensResponse
-	(*RecordBackupRequest)(nil),             // 31: weft.v1.RecordBackupRequest
-	(*RecordBackupResponse)(nil),            // 32: weft.v1.RecordBackupResponse
-	(*ChangeMirrorRequest)(nil),             // 33: weft.v1.ChangeMirrorRequest
-	(*ChangeMirrorResponse)(nil),            // 34: weft.v1.ChangeMirrorResponse
-	(*BrokerIds)(nil),                       // 35: weft.v1.BrokerIds
-	(*ReverseMirror)(nil),                   // 36: weft.v1.ReverseMirror
-	(*OriginalGroupIds)(nil),                // 37: weft.v1.OriginalGroupIds
-	(*AttachMirror)(nil),                    // 38: weft.v1.AttachMirror
-	(*MirrorReport)(nil),                    // 39: weft.v1.MirrorReport
-	(*MirroredName)(nil),                    // 40: weft.v1.MirroredName
-	(*MirroredTopic)(nil),                   // 41: weft.v1.MirroredTopic
-	(*TopicOrigin)(nil),                     // 42: weft.v1.TopicOrigin
-	(*MirroredHistory)(nil),                 // 43: weft.v1.MirroredHistory
-	(*MirroredSchedule)(nil),                // 44: weft.v1.MirroredSchedule
-	(*MirrorPartitionRequest)(nil),          // 45: weft.v1.MirrorPartitionRequest
-	(*MirrorStep)(nil),                      // 46: weft.v1.MirrorStep
-	(*MirrorBounds)(nil),                    // 47: weft.v1.MirrorBounds
-	(*MirroredPartition)(nil),               // 48: weft.v1.MirroredPartition
-	(*MirroredEvent)(nil),                   // 49: weft.v1.MirroredEvent
-	(*SetWriteModeRequest)(nil),             // 50: weft.v1.SetWriteModeRequest
-	(*SwitchId)(nil),                        // 51: weft.v1.SwitchId
-	(*SetWriteModeResponse)(nil),            // 52: weft.v1.SetWriteModeResponse
-	(*ExportProducersRequest)(nil),          // 53: weft.v1.ExportProducersRequest
-	(*NamedProducers)(nil),                  // 54: weft.v1.NamedProducers
-	(*NamedProducer)(nil),                   // 55: weft.v1.NamedProducer
-	(*RestoreTransactionalIdsRequest)(nil),  // 56: weft.v1.RestoreTransactionalIdsRequest
-	(*RestoreTransactionalIdsResponse)(nil), // 57: weft.v1.RestoreTransactionalIdsResponse
-	nil,                                     // 58: weft.v1.PartitionExport.DeliveredTicketsEntry
-	nil,                                     // 59: weft.v1.CutPartition.OpenTransactionsEntry
-	nil,                                     // 60: weft.v1.MirrorBounds.OpenTransactionsEntry
-	(Partitioner)(0),                        // 61: weft.v1.Partitioner
-	(*Retention)(nil),                       // 62: weft.v1.Retention
-	(*GroupCursor)(nil),                     // 63: weft.v1.GroupCursor
-	(MirrorPromotion)(0),                    // 64: weft.v1.MirrorPromotion
-	(*MirrorGap)(nil),                       // 65: weft.v1.MirrorGap
-	(*MirrorStatus)(nil),                    // 66: weft.v1.MirrorStatus
-	(*ClusterRedirect)(nil),                 // 67: weft.v1.ClusterRedirect
-	(*MirrorCheckpoint)(nil),                // 68: weft.v1.MirrorCheckpoint
-	(*MirrorRound)(nil),                     // 69: weft.v1.MirrorRound
-	(*Topic)(nil),                           // 70: weft.v1.Topic
-	(*Schedule)(nil),                        // 71: weft.v1.Schedule
-	(WriteMode)(0),                          // 72: weft.v1.WriteMode
+	(WriteModeLease)(0),                     // 0: weft.v1.WriteModeLease
+	(*ExportPartitionRequest)(nil),          // 1: weft.v1.ExportPartitionRequest
+	(*PartitionExport)(nil),                 // 2: weft.v1.PartitionExport
+	(*PendingRedeliveries)(nil),             // 3: weft.v1.PendingRedeliveries
+	(*RestoreTopicRequest)(nil),             // 4: weft.v1.RestoreTopicRequest
+	(*RestoreTopicResponse)(nil),            // 5: weft.v1.RestoreTopicResponse
+	(*RestoreTopicsRequest)(nil),            // 6: weft.v1.RestoreTopicsRequest
+	(*RestoredTopic)(nil),                   // 7: weft.v1.RestoredTopic
+	(*RestoreTopicsResponse)(nil),           // 8: weft.v1.RestoreTopicsResponse
+	(*RestorePartitionRequest)(nil),         // 9: weft.v1.RestorePartitionRequest
+	(*RestoredTicks)(nil),                   // 10: weft.v1.RestoredTicks
+	(*RestoreChunk)(nil),                    // 11: weft.v1.RestoreChunk
+	(*RestoreProgress)(nil),                 // 12: weft.v1.RestoreProgress
+	(*TakeCutRequest)(nil),                  // 13: weft.v1.TakeCutRequest
+	(*Cut)(nil),                             // 14: weft.v1.Cut
+	(*ReadCutRequest)(nil),                  // 15: weft.v1.ReadCutRequest
+	(*CutPage)(nil),                         // 16: weft.v1.CutPage
+	(*CutSession)(nil),                      // 17: weft.v1.CutSession
+	(*CutSchedule)(nil),                     // 18: weft.v1.CutSchedule
+	(*CutPartition)(nil),                    // 19: weft.v1.CutPartition
+	(*CutTickets)(nil),                      // 20: weft.v1.CutTickets
+	(*CutCursor)(nil),                       // 21: weft.v1.CutCursor
+	(*CutKafkaOffset)(nil),                  // 22: weft.v1.CutKafkaOffset
+	(*HoldRetentionRequest)(nil),            // 23: weft.v1.HoldRetentionRequest
+	(*HoldRetentionResponse)(nil),           // 24: weft.v1.HoldRetentionResponse
+	(*OffsetHistory)(nil),                   // 25: weft.v1.OffsetHistory
+	(*RestoreHistoriesRequest)(nil),         // 26: weft.v1.RestoreHistoriesRequest
+	(*RestoreHistoriesResponse)(nil),        // 27: weft.v1.RestoreHistoriesResponse
+	(*ExportTokensRequest)(nil),             // 28: weft.v1.ExportTokensRequest
+	(*SavedTokens)(nil),                     // 29: weft.v1.SavedTokens
+	(*SavedToken)(nil),                      // 30: weft.v1.SavedToken
+	(*RestoreTokensResponse)(nil),           // 31: weft.v1.RestoreTokensResponse
+	(*RecordBackupRequest)(nil),             // 32: weft.v1.RecordBackupRequest
+	(*RecordBackupResponse)(nil),            // 33: weft.v1.RecordBackupResponse
+	(*ChangeMirrorRequest)(nil),             // 34: weft.v1.ChangeMirrorRequest
+	(*ChangeMirrorResponse)(nil),            // 35: weft.v1.ChangeMirrorResponse
+	(*BrokerIds)(nil),                       // 36: weft.v1.BrokerIds
+	(*ReverseMirror)(nil),                   // 37: weft.v1.ReverseMirror
+	(*OriginalGroupIds)(nil),                // 38: weft.v1.OriginalGroupIds
+	(*AttachMirror)(nil),                    // 39: weft.v1.AttachMirror
+	(*MirrorReport)(nil),                    // 40: weft.v1.MirrorReport
+	(*MirroredName)(nil),                    // 41: weft.v1.MirroredName
+	(*MirroredTopic)(nil),                   // 42: weft.v1.MirroredTopic
+	(*TopicOrigin)(nil),                     // 43: weft.v1.TopicOrigin
+	(*MirroredHistory)(nil),                 // 44: weft.v1.MirroredHistory
+	(*MirroredSchedule)(nil),                // 45: weft.v1.MirroredSchedule
+	(*MirrorPartitionRequest)(nil),          // 46: weft.v1.MirrorPartitionRequest
+	(*MirrorStep)(nil),                      // 47: weft.v1.MirrorStep
+	(*MirrorBounds)(nil),                    // 48: weft.v1.MirrorBounds
+	(*MirroredPartition)(nil),               // 49: weft.v1.MirroredPartition
+	(*MirroredEvent)(nil),                   // 50: weft.v1.MirroredEvent
+	(*SetWriteModeRequest)(nil),             // 51: weft.v1.SetWriteModeRequest
+	(*SwitchId)(nil),                        // 52: weft.v1.SwitchId
+	(*SetWriteModeResponse)(nil),            // 53: weft.v1.SetWriteModeResponse
+	(*ExportProducersRequest)(nil),          // 54: weft.v1.ExportProducersRequest
+	(*NamedProducers)(nil),                  // 55: weft.v1.NamedProducers
+	(*NamedProducer)(nil),                   // 56: weft.v1.NamedProducer
+	(*RestoreTransactionalIdsRequest)(nil),  // 57: weft.v1.RestoreTransactionalIdsRequest
+	(*RestoreTransactionalIdsResponse)(nil), // 58: weft.v1.RestoreTransactionalIdsResponse
+	nil,                                     // 59: weft.v1.PartitionExport.DeliveredTicketsEntry
+	nil,                                     // 60: weft.v1.CutPartition.OpenTransactionsEntry
+	nil,                                     // 61: weft.v1.MirrorBounds.OpenTransactionsEntry
+	(Partitioner)(0),                        // 62: weft.v1.Partitioner
+	(*Retention)(nil),                       // 63: weft.v1.Retention
+	(*GroupCursor)(nil),                     // 64: weft.v1.GroupCursor
+	(MirrorPromotion)(0),                    // 65: weft.v1.MirrorPromotion
+	(*MirrorGap)(nil),                       // 66: weft.v1.MirrorGap
+	(*MirrorStatus)(nil),                    // 67: weft.v1.MirrorStatus
+	(*ClusterRedirect)(nil),                 // 68: weft.v1.ClusterRedirect
+	(*MirrorCheckpoint)(nil),                // 69: weft.v1.MirrorCheckpoint
+	(*MirrorSelection)(nil),                 // 70: weft.v1.MirrorSelection
+	(*MirrorRound)(nil),                     // 71: weft.v1.MirrorRound
+	(*Topic)(nil),                           // 72: weft.v1.Topic
+	(*Schedule)(nil),                        // 73: weft.v1.Schedule
+	(WriteMode)(0),                          // 74: weft.v1.WriteMode
 }
 var file_weft_v1_backups_proto_depIdxs = []int32{
-	19, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
-	2,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
-	24, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
-	2,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
-	58, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
-	42, // 5: weft.v1.PartitionExport.origin:type_name -> weft.v1.TopicOrigin
-	61, // 6: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	6,  // 7: weft.v1.RestoreTopicsRequest.topics:type_name -> weft.v1.RestoredTopic
-	3,  // 8: weft.v1.RestoredTopic.topic:type_name -> weft.v1.RestoreTopicRequest
-	24, // 9: weft.v1.RestoredTopic.earlier:type_name -> weft.v1.OffsetHistory
-	10, // 10: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	9,  // 11: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	62, // 12: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
-	48, // 13: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
-	18, // 14: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
-	20, // 15: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
-	21, // 16: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
-	17, // 17: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
-	16, // 18: weft.v1.CutPage.sessions:type_name -> weft.v1.CutSession
-	9,  // 19: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
-	59, // 20: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
-	19, // 21: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
-	63, // 22: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
-	24, // 23: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
-	29, // 24: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
-	38, // 25: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
-	39, // 26: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
-	41, // 27: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
-	64, // 28: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
-	43, // 29: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
-	44, // 30: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
-	40, // 31: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
-	65, // 32: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
-	64, // 33: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
-	54, // 34: weft.v1.ChangeMirrorRequest.put_producers:type_name -> weft.v1.NamedProducers
-	36, // 35: weft.v1.ChangeMirrorRequest.reverse:type_name -> weft.v1.ReverseMirror
-	37, // 36: weft.v1.ChangeMirrorRequest.put_group_ids:type_name -> weft.v1.OriginalGroupIds
-	35, // 37: weft.v1.ChangeMirrorRequest.avoid_broker_ids:type_name -> weft.v1.BrokerIds
-	66, // 38: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
-	67, // 39: weft.v1.ChangeMirrorResponse.redirect:type_name -> weft.v1.ClusterRedirect
-	35, // 40: weft.v1.ChangeMirrorResponse.broker_ids:type_name -> weft.v1.BrokerIds
-	68, // 41: weft.v1.ReverseMirror.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	68, // 42: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	69, // 43: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
-	70, // 44: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
-	24, // 45: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
-	42, // 46: weft.v1.MirroredTopic.origin:type_name -> weft.v1.TopicOrigin
-	71, // 47: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
-	10, // 48: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	46, // 49: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
-	9,  // 50: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	47, // 51: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
-	60, // 52: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
-	49, // 53: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
-	72, // 54: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
-	51, // 55: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
-	67, // 56: weft.v1.SetWriteModeRequest.redirect:type_name -> weft.v1.ClusterRedirect
-	55, // 57: weft.v1.NamedProducers.producers:type_name -> weft.v1.NamedProducer
-	0,  // 58: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
-	3,  // 59: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
-	8,  // 60: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
-	12, // 61: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
-	14, // 62: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
-	22, // 63: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
-	25, // 64: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
-	27, // 65: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
-	28, // 66: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
-	31, // 67: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
-	5,  // 68: weft.v1.Backups.RestoreTopics:input_type -> weft.v1.RestoreTopicsRequest
-	33, // 69: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
-	45, // 70: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
-	50, // 71: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
-	53, // 72: weft.v1.Backups.ExportProducers:input_type -> weft.v1.ExportProducersRequest
-	56, // 73: weft.v1.Backups.RestoreTransactionalIds:input_type -> weft.v1.RestoreTransactionalIdsRequest
-	1,  // 74: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
-	4,  // 75: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
-	11, // 76: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
-	13, // 77: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
-	15, // 78: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
-	23, // 79: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
-	26, // 80: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
-	28, // 81: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
-	30, // 82: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
-	32, // 83: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
-	7,  // 84: weft.v1.Backups.RestoreTopics:output_type -> weft.v1.RestoreTopicsResponse
-	34, // 85: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
-	11, // 86: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
-	52, // 87: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
-	54, // 88: weft.v1.Backups.ExportProducers:output_type -> weft.v1.NamedProducers
-	57, // 89: weft.v1.Backups.RestoreTransactionalIds:output_type -> weft.v1.RestoreTransactionalIdsResponse
-	74, // [74:90] is the sub-list for method output_type
-	58, // [58:74] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	20, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
+	3,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
+	25, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
+	3,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
+	59, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
+	43, // 5: weft.v1.PartitionExport.origin:type_name -> weft.v1.TopicOrigin
+	62, // 6: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	7,  // 7: weft.v1.RestoreTopicsRequest.topics:type_name -> weft.v1.RestoredTopic
+	4,  // 8: weft.v1.RestoredTopic.topic:type_name -> weft.v1.RestoreTopicRequest
+	25, // 9: weft.v1.RestoredTopic.earlier:type_name -> weft.v1.OffsetHistory
+	11, // 10: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	10, // 11: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	63, // 12: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
+	49, // 13: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
+	19, // 14: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
+	21, // 15: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
+	22, // 16: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
+	18, // 17: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
+	17, // 18: weft.v1.CutPage.sessions:type_name -> weft.v1.CutSession
+	10, // 19: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
+	60, // 20: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
+	20, // 21: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
+	64, // 22: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
+	25, // 23: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
+	30, // 24: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
+	39, // 25: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
+	40, // 26: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
+	42, // 27: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
+	65, // 28: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
+	44, // 29: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
+	45, // 30: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
+	41, // 31: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
+	66, // 32: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
+	65, // 33: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
+	55, // 34: weft.v1.ChangeMirrorRequest.put_producers:type_name -> weft.v1.NamedProducers
+	37, // 35: weft.v1.ChangeMirrorRequest.reverse:type_name -> weft.v1.ReverseMirror
+	38, // 36: weft.v1.ChangeMirrorRequest.put_group_ids:type_name -> weft.v1.OriginalGroupIds
+	36, // 37: weft.v1.ChangeMirrorRequest.avoid_broker_ids:type_name -> weft.v1.BrokerIds
+	67, // 38: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
+	68, // 39: weft.v1.ChangeMirrorResponse.redirect:type_name -> weft.v1.ClusterRedirect
+	36, // 40: weft.v1.ChangeMirrorResponse.broker_ids:type_name -> weft.v1.BrokerIds
+	69, // 41: weft.v1.ReverseMirror.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	70, // 42: weft.v1.AttachMirror.selection:type_name -> weft.v1.MirrorSelection
+	69, // 43: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	71, // 44: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
+	72, // 45: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
+	25, // 46: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
+	43, // 47: weft.v1.MirroredTopic.origin:type_name -> weft.v1.TopicOrigin
+	73, // 48: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
+	11, // 49: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	47, // 50: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
+	10, // 51: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	48, // 52: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
+	61, // 53: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
+	50, // 54: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
+	74, // 55: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
+	52, // 56: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
+	68, // 57: weft.v1.SetWriteModeRequest.redirect:type_name -> weft.v1.ClusterRedirect
+	0,  // 58: weft.v1.SetWriteModeRequest.lease:type_name -> weft.v1.WriteModeLease
+	56, // 59: weft.v1.NamedProducers.producers:type_name -> weft.v1.NamedProducer
+	1,  // 60: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
+	4,  // 61: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
+	9,  // 62: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
+	13, // 63: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
+	15, // 64: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
+	23, // 65: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
+	26, // 66: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
+	28, // 67: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
+	29, // 68: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
+	32, // 69: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
+	6,  // 70: weft.v1.Backups.RestoreTopics:input_type -> weft.v1.RestoreTopicsRequest
+	34, // 71: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
+	46, // 72: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
+	51, // 73: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
+	54, // 74: weft.v1.Backups.ExportProducers:input_type -> weft.v1.ExportProducersRequest
+	57, // 75: weft.v1.Backups.RestoreTransactionalIds:input_type -> weft.v1.RestoreTransactionalIdsRequest
+	2,  // 76: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
+	5,  // 77: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
+	12, // 78: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
+	14, // 79: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
+	16, // 80: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
+	24, // 81: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
+	27, // 82: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
+	29, // 83: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
+	31, // 84: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
+	33, // 85: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
+	8,  // 86: weft.v1.Backups.RestoreTopics:output_type -> weft.v1.RestoreTopicsResponse
+	35, // 87: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
+	12, // 88: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
+	53, // 89: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
+	55, // 90: weft.v1.Backups.ExportProducers:output_type -> weft.v1.NamedProducers
+	58, // 91: weft.v1.Backups.RestoreTransactionalIds:output_type -> weft.v1.RestoreTransactionalIdsResponse
+	76, // [76:92] is the sub-list for method output_type
+	60, // [60:76] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_backups_proto_init() }
@@ -4612,13 +4732,14 @@ func file_weft_v1_backups_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_backups_proto_rawDesc), len(file_weft_v1_backups_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_weft_v1_backups_proto_goTypes,
 		DependencyIndexes: file_weft_v1_backups_proto_depIdxs,
+		EnumInfos:         file_weft_v1_backups_proto_enumTypes,
 		MessageInfos:      file_weft_v1_backups_proto_msgTypes,
 	}.Build()
 	File_weft_v1_backups_proto = out.File

@@ -1632,8 +1632,10 @@ type MirrorStatus struct {
 	// The state of the topics after the last round.
 	Round *MirrorRound `protobuf:"bytes,14,opt,name=round,proto3" json:"round,omitempty"`
 	// The last 16 gaps, oldest first.
-	Gaps          []*MirrorGap `protobuf:"bytes,15,rep,name=gaps,proto3" json:"gaps,omitempty"`
-	Fence         MirrorFence  `protobuf:"varint,16,opt,name=fence,proto3,enum=weft.v1.MirrorFence" json:"fence,omitempty"`
+	Gaps  []*MirrorGap `protobuf:"bytes,15,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	Fence MirrorFence  `protobuf:"varint,16,opt,name=fence,proto3,enum=weft.v1.MirrorFence" json:"fence,omitempty"`
+	// The selection of the last process that attached. Absent below feature level 7.
+	Selection     *MirrorSelection `protobuf:"bytes,17,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1780,6 +1782,68 @@ func (x *MirrorStatus) GetFence() MirrorFence {
 	return MirrorFence_MIRROR_FENCE_UNSPECIFIED
 }
 
+func (x *MirrorStatus) GetSelection() *MirrorSelection {
+	if x != nil {
+		return x.Selection
+	}
+	return nil
+}
+
+// The topics that a mirror copies.
+type MirrorSelection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The patterns of `--topic`. Empty for a Weft source.
+	Topics []string `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
+	// The patterns of `--exclude-topic`, or for a Weft source its topics as `NAMESPACE/NAME`.
+	ExcludedTopics []string `protobuf:"bytes,2,rep,name=excluded_topics,json=excludedTopics,proto3" json:"excluded_topics,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *MirrorSelection) Reset() {
+	*x = MirrorSelection{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorSelection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorSelection) ProtoMessage() {}
+
+func (x *MirrorSelection) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorSelection.ProtoReflect.Descriptor instead.
+func (*MirrorSelection) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *MirrorSelection) GetTopics() []string {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+func (x *MirrorSelection) GetExcludedTopics() []string {
+	if x != nil {
+		return x.ExcludedTopics
+	}
+	return nil
+}
+
 // The result of a mirror's attempt to copy one cut.
 type MirrorRound struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1800,7 +1864,7 @@ type MirrorRound struct {
 
 func (x *MirrorRound) Reset() {
 	*x = MirrorRound{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +1876,7 @@ func (x *MirrorRound) String() string {
 func (*MirrorRound) ProtoMessage() {}
 
 func (x *MirrorRound) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +1889,7 @@ func (x *MirrorRound) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorRound.ProtoReflect.Descriptor instead.
 func (*MirrorRound) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MirrorRound) GetNumber() uint64 {
@@ -1885,7 +1949,7 @@ type MirrorTopicStatus struct {
 
 func (x *MirrorTopicStatus) Reset() {
 	*x = MirrorTopicStatus{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1897,7 +1961,7 @@ func (x *MirrorTopicStatus) String() string {
 func (*MirrorTopicStatus) ProtoMessage() {}
 
 func (x *MirrorTopicStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1910,7 +1974,7 @@ func (x *MirrorTopicStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorTopicStatus.ProtoReflect.Descriptor instead.
 func (*MirrorTopicStatus) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MirrorTopicStatus) GetTopic() string {
@@ -1958,7 +2022,7 @@ type MirrorGap struct {
 
 func (x *MirrorGap) Reset() {
 	*x = MirrorGap{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1970,7 +2034,7 @@ func (x *MirrorGap) String() string {
 func (*MirrorGap) ProtoMessage() {}
 
 func (x *MirrorGap) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1983,7 +2047,7 @@ func (x *MirrorGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorGap.ProtoReflect.Descriptor instead.
 func (*MirrorGap) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MirrorGap) GetTopic() string {
@@ -2032,7 +2096,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2044,7 +2108,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2057,7 +2121,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MirrorCheckpoint) GetFirstOffset() uint64 {
@@ -2089,7 +2153,7 @@ type PlacementSettings struct {
 
 func (x *PlacementSettings) Reset() {
 	*x = PlacementSettings{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2165,7 @@ func (x *PlacementSettings) String() string {
 func (*PlacementSettings) ProtoMessage() {}
 
 func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2178,7 @@ func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementSettings.ProtoReflect.Descriptor instead.
 func (*PlacementSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlacementSettings) GetReplication() uint32 {
@@ -2157,7 +2221,7 @@ type MoveProgress struct {
 
 func (x *MoveProgress) Reset() {
 	*x = MoveProgress{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2233,7 @@ func (x *MoveProgress) String() string {
 func (*MoveProgress) ProtoMessage() {}
 
 func (x *MoveProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2246,7 @@ func (x *MoveProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveProgress.ProtoReflect.Descriptor instead.
 func (*MoveProgress) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MoveProgress) GetActive() uint32 {
@@ -2233,7 +2297,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2245,7 +2309,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2258,7 +2322,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -2290,7 +2354,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2366,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2379,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 // A capacity limit that was reached.
@@ -2333,7 +2397,7 @@ type ReachedLimit struct {
 
 func (x *ReachedLimit) Reset() {
 	*x = ReachedLimit{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2409,7 @@ func (x *ReachedLimit) String() string {
 func (*ReachedLimit) ProtoMessage() {}
 
 func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2422,7 @@ func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReachedLimit.ProtoReflect.Descriptor instead.
 func (*ReachedLimit) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReachedLimit) GetLimit() string {
@@ -2390,7 +2454,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2402,7 +2466,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2415,7 +2479,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 type ListShardsResponse struct {
@@ -2427,7 +2491,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2439,7 +2503,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2452,7 +2516,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -2484,7 +2548,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2560,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2573,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Shard) GetShard() uint32 {
@@ -2586,7 +2650,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2598,7 +2662,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2611,7 +2675,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -2637,7 +2701,7 @@ type TransferShardResponse struct {
 
 func (x *TransferShardResponse) Reset() {
 	*x = TransferShardResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2713,7 @@ func (x *TransferShardResponse) String() string {
 func (*TransferShardResponse) ProtoMessage() {}
 
 func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2726,7 @@ func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardResponse.ProtoReflect.Descriptor instead.
 func (*TransferShardResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TransferShardResponse) GetEpoch() uint64 {
@@ -2686,7 +2750,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[30]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2698,7 +2762,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[30]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2711,7 +2775,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -2745,7 +2809,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[31]
+	mi := &file_weft_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2757,7 +2821,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[31]
+	mi := &file_weft_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2770,7 +2834,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DrainNodeResponse) GetWarnings() []string {
@@ -2788,7 +2852,7 @@ type RebalanceRequest struct {
 
 func (x *RebalanceRequest) Reset() {
 	*x = RebalanceRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[32]
+	mi := &file_weft_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2864,7 @@ func (x *RebalanceRequest) String() string {
 func (*RebalanceRequest) ProtoMessage() {}
 
 func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[32]
+	mi := &file_weft_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +2877,7 @@ func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceRequest.ProtoReflect.Descriptor instead.
 func (*RebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 type RebalanceResponse struct {
@@ -2826,7 +2890,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[33]
+	mi := &file_weft_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2838,7 +2902,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[33]
+	mi := &file_weft_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2851,7 +2915,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RebalanceResponse) GetLeadersMoved() uint32 {
@@ -2869,7 +2933,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[34]
+	mi := &file_weft_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2881,7 +2945,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[34]
+	mi := &file_weft_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2894,7 +2958,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -2907,7 +2971,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[35]
+	mi := &file_weft_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2919,7 +2983,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[35]
+	mi := &file_weft_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2932,7 +2996,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FinalizeUpgradeResponse) GetFeatureLevel() uint32 {
@@ -2952,7 +3016,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[36]
+	mi := &file_weft_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2964,7 +3028,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[36]
+	mi := &file_weft_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2977,7 +3041,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -2995,7 +3059,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[37]
+	mi := &file_weft_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3007,7 +3071,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[37]
+	mi := &file_weft_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3020,7 +3084,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 type WatchMembersRequest struct {
@@ -3035,7 +3099,7 @@ type WatchMembersRequest struct {
 
 func (x *WatchMembersRequest) Reset() {
 	*x = WatchMembersRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[38]
+	mi := &file_weft_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3047,7 +3111,7 @@ func (x *WatchMembersRequest) String() string {
 func (*WatchMembersRequest) ProtoMessage() {}
 
 func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[38]
+	mi := &file_weft_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3060,7 +3124,7 @@ func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersRequest.ProtoReflect.Descriptor instead.
 func (*WatchMembersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *WatchMembersRequest) GetHeartbeatMs() uint32 {
@@ -3090,7 +3154,7 @@ type WatchMembersResponse struct {
 
 func (x *WatchMembersResponse) Reset() {
 	*x = WatchMembersResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[39]
+	mi := &file_weft_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3102,7 +3166,7 @@ func (x *WatchMembersResponse) String() string {
 func (*WatchMembersResponse) ProtoMessage() {}
 
 func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[39]
+	mi := &file_weft_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +3179,7 @@ func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersResponse.ProtoReflect.Descriptor instead.
 func (*WatchMembersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WatchMembersResponse) GetMembers() []*Member {
@@ -3155,7 +3219,7 @@ type ListDecisionsRequest struct {
 
 func (x *ListDecisionsRequest) Reset() {
 	*x = ListDecisionsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[40]
+	mi := &file_weft_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3167,7 +3231,7 @@ func (x *ListDecisionsRequest) String() string {
 func (*ListDecisionsRequest) ProtoMessage() {}
 
 func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[40]
+	mi := &file_weft_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3180,7 +3244,7 @@ func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListDecisionsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListDecisionsRequest) GetAbout() string {
@@ -3218,7 +3282,7 @@ type ListDecisionsResponse struct {
 
 func (x *ListDecisionsResponse) Reset() {
 	*x = ListDecisionsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[41]
+	mi := &file_weft_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3294,7 @@ func (x *ListDecisionsResponse) String() string {
 func (*ListDecisionsResponse) ProtoMessage() {}
 
 func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[41]
+	mi := &file_weft_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3307,7 @@ func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListDecisionsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListDecisionsResponse) GetNow() []string {
@@ -3292,7 +3356,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[42]
+	mi := &file_weft_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3304,7 +3368,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[42]
+	mi := &file_weft_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3317,7 +3381,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Decision) GetAtMs() int64 {
@@ -3391,7 +3455,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[43]
+	mi := &file_weft_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3467,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[43]
+	mi := &file_weft_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3480,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 type Version struct {
@@ -3431,7 +3495,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[44]
+	mi := &file_weft_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3443,7 +3507,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[44]
+	mi := &file_weft_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3456,7 +3520,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Version) GetVersion() string {
@@ -3592,7 +3656,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\vbytes_total\x18\x05 \x01(\x04R\n" +
 	"bytesTotal\x12#\n" +
 	"\rdamaged_files\x18\x06 \x01(\rR\fdamagedFiles\x12)\n" +
-	"\x10unverified_files\x18\a \x01(\rR\x0funverifiedFiles\"\xa9\x04\n" +
+	"\x10unverified_files\x18\a \x01(\rR\x0funverifiedFiles\"\xe1\x04\n" +
 	"\fMirrorStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12*\n" +
@@ -3614,7 +3678,11 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\tpromotion\x18\r \x01(\x0e2\x18.weft.v1.MirrorPromotionR\tpromotion\x12*\n" +
 	"\x05round\x18\x0e \x01(\v2\x14.weft.v1.MirrorRoundR\x05round\x12&\n" +
 	"\x04gaps\x18\x0f \x03(\v2\x12.weft.v1.MirrorGapR\x04gaps\x12*\n" +
-	"\x05fence\x18\x10 \x01(\x0e2\x14.weft.v1.MirrorFenceR\x05fence\"\x88\x02\n" +
+	"\x05fence\x18\x10 \x01(\x0e2\x14.weft.v1.MirrorFenceR\x05fence\x126\n" +
+	"\tselection\x18\x11 \x01(\v2\x18.weft.v1.MirrorSelectionR\tselection\"R\n" +
+	"\x0fMirrorSelection\x12\x16\n" +
+	"\x06topics\x18\x01 \x03(\tR\x06topics\x12'\n" +
+	"\x0fexcluded_topics\x18\x02 \x03(\tR\x0eexcludedTopics\"\x88\x02\n" +
 	"\vMirrorRound\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06cut_ms\x18\x02 \x01(\x03R\x05cutMs\x12H\n" +
@@ -3803,7 +3871,7 @@ func file_weft_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_weft_v1_cluster_proto_goTypes = []any{
 	(MemberState)(0),                // 0: weft.v1.MemberState
 	(WriteMode)(0),                  // 1: weft.v1.WriteMode
@@ -3828,42 +3896,43 @@ var file_weft_v1_cluster_proto_goTypes = []any{
 	(*NodeScrub)(nil),               // 20: weft.v1.NodeScrub
 	(*ScrubPass)(nil),               // 21: weft.v1.ScrubPass
 	(*MirrorStatus)(nil),            // 22: weft.v1.MirrorStatus
-	(*MirrorRound)(nil),             // 23: weft.v1.MirrorRound
-	(*MirrorTopicStatus)(nil),       // 24: weft.v1.MirrorTopicStatus
-	(*MirrorGap)(nil),               // 25: weft.v1.MirrorGap
-	(*MirrorCheckpoint)(nil),        // 26: weft.v1.MirrorCheckpoint
-	(*PlacementSettings)(nil),       // 27: weft.v1.PlacementSettings
-	(*MoveProgress)(nil),            // 28: weft.v1.MoveProgress
-	(*MoveReplicaRequest)(nil),      // 29: weft.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 30: weft.v1.MoveReplicaResponse
-	(*ReachedLimit)(nil),            // 31: weft.v1.ReachedLimit
-	(*ListShardsRequest)(nil),       // 32: weft.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),      // 33: weft.v1.ListShardsResponse
-	(*Shard)(nil),                   // 34: weft.v1.Shard
-	(*TransferShardRequest)(nil),    // 35: weft.v1.TransferShardRequest
-	(*TransferShardResponse)(nil),   // 36: weft.v1.TransferShardResponse
-	(*DrainNodeRequest)(nil),        // 37: weft.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 38: weft.v1.DrainNodeResponse
-	(*RebalanceRequest)(nil),        // 39: weft.v1.RebalanceRequest
-	(*RebalanceResponse)(nil),       // 40: weft.v1.RebalanceResponse
-	(*FinalizeUpgradeRequest)(nil),  // 41: weft.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 42: weft.v1.FinalizeUpgradeResponse
-	(*RemoveNodeRequest)(nil),       // 43: weft.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 44: weft.v1.RemoveNodeResponse
-	(*WatchMembersRequest)(nil),     // 45: weft.v1.WatchMembersRequest
-	(*WatchMembersResponse)(nil),    // 46: weft.v1.WatchMembersResponse
-	(*ListDecisionsRequest)(nil),    // 47: weft.v1.ListDecisionsRequest
-	(*ListDecisionsResponse)(nil),   // 48: weft.v1.ListDecisionsResponse
-	(*Decision)(nil),                // 49: weft.v1.Decision
-	(*GetVersionRequest)(nil),       // 50: weft.v1.GetVersionRequest
-	(*Version)(nil),                 // 51: weft.v1.Version
+	(*MirrorSelection)(nil),         // 23: weft.v1.MirrorSelection
+	(*MirrorRound)(nil),             // 24: weft.v1.MirrorRound
+	(*MirrorTopicStatus)(nil),       // 25: weft.v1.MirrorTopicStatus
+	(*MirrorGap)(nil),               // 26: weft.v1.MirrorGap
+	(*MirrorCheckpoint)(nil),        // 27: weft.v1.MirrorCheckpoint
+	(*PlacementSettings)(nil),       // 28: weft.v1.PlacementSettings
+	(*MoveProgress)(nil),            // 29: weft.v1.MoveProgress
+	(*MoveReplicaRequest)(nil),      // 30: weft.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 31: weft.v1.MoveReplicaResponse
+	(*ReachedLimit)(nil),            // 32: weft.v1.ReachedLimit
+	(*ListShardsRequest)(nil),       // 33: weft.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),      // 34: weft.v1.ListShardsResponse
+	(*Shard)(nil),                   // 35: weft.v1.Shard
+	(*TransferShardRequest)(nil),    // 36: weft.v1.TransferShardRequest
+	(*TransferShardResponse)(nil),   // 37: weft.v1.TransferShardResponse
+	(*DrainNodeRequest)(nil),        // 38: weft.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 39: weft.v1.DrainNodeResponse
+	(*RebalanceRequest)(nil),        // 40: weft.v1.RebalanceRequest
+	(*RebalanceResponse)(nil),       // 41: weft.v1.RebalanceResponse
+	(*FinalizeUpgradeRequest)(nil),  // 42: weft.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 43: weft.v1.FinalizeUpgradeResponse
+	(*RemoveNodeRequest)(nil),       // 44: weft.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 45: weft.v1.RemoveNodeResponse
+	(*WatchMembersRequest)(nil),     // 46: weft.v1.WatchMembersRequest
+	(*WatchMembersResponse)(nil),    // 47: weft.v1.WatchMembersResponse
+	(*ListDecisionsRequest)(nil),    // 48: weft.v1.ListDecisionsRequest
+	(*ListDecisionsResponse)(nil),   // 49: weft.v1.ListDecisionsResponse
+	(*Decision)(nil),                // 50: weft.v1.Decision
+	(*GetVersionRequest)(nil),       // 51: weft.v1.GetVersionRequest
+	(*Version)(nil),                 // 52: weft.v1.Version
 }
 var file_weft_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Member.state:type_name -> weft.v1.MemberState
 	7,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
-	31, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
-	28, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
-	27, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
+	32, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
+	29, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
+	28, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
 	22, // 5: weft.v1.ClusterStatus.mirrors:type_name -> weft.v1.MirrorStatus
 	1,  // 6: weft.v1.ClusterStatus.write_mode:type_name -> weft.v1.WriteMode
 	12, // 7: weft.v1.ClusterStatus.redirect:type_name -> weft.v1.ClusterRedirect
@@ -3873,55 +3942,56 @@ var file_weft_v1_cluster_proto_depIdxs = []int32{
 	21, // 11: weft.v1.NodeScrub.requested:type_name -> weft.v1.ScrubPass
 	21, // 12: weft.v1.NodeScrub.periodic:type_name -> weft.v1.ScrubPass
 	4,  // 13: weft.v1.MirrorStatus.phase:type_name -> weft.v1.MirrorPhase
-	26, // 14: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	27, // 14: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
 	5,  // 15: weft.v1.MirrorStatus.promotion:type_name -> weft.v1.MirrorPromotion
-	23, // 16: weft.v1.MirrorStatus.round:type_name -> weft.v1.MirrorRound
-	25, // 17: weft.v1.MirrorStatus.gaps:type_name -> weft.v1.MirrorGap
+	24, // 16: weft.v1.MirrorStatus.round:type_name -> weft.v1.MirrorRound
+	26, // 17: weft.v1.MirrorStatus.gaps:type_name -> weft.v1.MirrorGap
 	3,  // 18: weft.v1.MirrorStatus.fence:type_name -> weft.v1.MirrorFence
-	26, // 19: weft.v1.MirrorRound.partial_checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	24, // 20: weft.v1.MirrorRound.topics:type_name -> weft.v1.MirrorTopicStatus
-	2,  // 21: weft.v1.MirrorTopicStatus.state:type_name -> weft.v1.MirrorTopicState
-	34, // 22: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
-	6,  // 23: weft.v1.WatchMembersRequest.on_redirect:type_name -> weft.v1.OnRedirect
-	7,  // 24: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
-	49, // 25: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
-	8,  // 26: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
-	10, // 27: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
-	14, // 28: weft.v1.Cluster.CheckNodeStop:input_type -> weft.v1.CheckNodeStopRequest
-	32, // 29: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
-	35, // 30: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
-	29, // 31: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
-	27, // 32: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
-	37, // 33: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
-	43, // 34: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
-	39, // 35: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
-	16, // 36: weft.v1.Cluster.StartScrub:input_type -> weft.v1.StartScrubRequest
-	18, // 37: weft.v1.Cluster.ListScrubs:input_type -> weft.v1.ListScrubsRequest
-	41, // 38: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
-	45, // 39: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
-	47, // 40: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
-	50, // 41: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
-	9,  // 42: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
-	11, // 43: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
-	15, // 44: weft.v1.Cluster.CheckNodeStop:output_type -> weft.v1.CheckNodeStopResponse
-	33, // 45: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
-	36, // 46: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
-	30, // 47: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
-	27, // 48: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
-	38, // 49: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
-	44, // 50: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
-	40, // 51: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
-	17, // 52: weft.v1.Cluster.StartScrub:output_type -> weft.v1.StartScrubResponse
-	19, // 53: weft.v1.Cluster.ListScrubs:output_type -> weft.v1.ListScrubsResponse
-	42, // 54: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
-	46, // 55: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
-	48, // 56: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
-	51, // 57: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
-	42, // [42:58] is the sub-list for method output_type
-	26, // [26:42] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	23, // 19: weft.v1.MirrorStatus.selection:type_name -> weft.v1.MirrorSelection
+	27, // 20: weft.v1.MirrorRound.partial_checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	25, // 21: weft.v1.MirrorRound.topics:type_name -> weft.v1.MirrorTopicStatus
+	2,  // 22: weft.v1.MirrorTopicStatus.state:type_name -> weft.v1.MirrorTopicState
+	35, // 23: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
+	6,  // 24: weft.v1.WatchMembersRequest.on_redirect:type_name -> weft.v1.OnRedirect
+	7,  // 25: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
+	50, // 26: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
+	8,  // 27: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
+	10, // 28: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
+	14, // 29: weft.v1.Cluster.CheckNodeStop:input_type -> weft.v1.CheckNodeStopRequest
+	33, // 30: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
+	36, // 31: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
+	30, // 32: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
+	28, // 33: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
+	38, // 34: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
+	44, // 35: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
+	40, // 36: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
+	16, // 37: weft.v1.Cluster.StartScrub:input_type -> weft.v1.StartScrubRequest
+	18, // 38: weft.v1.Cluster.ListScrubs:input_type -> weft.v1.ListScrubsRequest
+	42, // 39: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
+	46, // 40: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
+	48, // 41: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
+	51, // 42: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
+	9,  // 43: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
+	11, // 44: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
+	15, // 45: weft.v1.Cluster.CheckNodeStop:output_type -> weft.v1.CheckNodeStopResponse
+	34, // 46: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
+	37, // 47: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
+	31, // 48: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
+	28, // 49: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
+	39, // 50: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
+	45, // 51: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
+	41, // 52: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
+	17, // 53: weft.v1.Cluster.StartScrub:output_type -> weft.v1.StartScrubResponse
+	19, // 54: weft.v1.Cluster.ListScrubs:output_type -> weft.v1.ListScrubsResponse
+	43, // 55: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
+	47, // 56: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
+	49, // 57: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
+	52, // 58: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
+	43, // [43:59] is the sub-list for method output_type
+	27, // [27:43] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_cluster_proto_init() }
@@ -3929,14 +3999,14 @@ func file_weft_v1_cluster_proto_init() {
 	if File_weft_v1_cluster_proto != nil {
 		return
 	}
-	file_weft_v1_cluster_proto_msgTypes[20].OneofWrappers = []any{}
+	file_weft_v1_cluster_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_cluster_proto_rawDesc), len(file_weft_v1_cluster_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   45,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

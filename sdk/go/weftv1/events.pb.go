@@ -520,8 +520,8 @@ type Topic struct {
 	// Creation time as Unix time in milliseconds, taken from the registry's log.
 	CreatedMs int64 `protobuf:"varint,7,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
 	// Deduplication window in milliseconds; 0 disables deduplication. An event with the same `source` and `id` as one
-	// stored with the same key within the window is not stored again, and gets the original receipt. Events without
-	// an `id`, and Kafka's records, are always stored.
+	// stored by the same principal with the same key within the window is not stored again, and gets the original
+	// receipt. Events without an `id`, and Kafka's records, are always stored.
 	DedupWindowMs uint32 `protobuf:"varint,50,opt,name=dedup_window_ms,json=dedupWindowMs,proto3" json:"dedup_window_ms,omitempty"`
 	// The retention policy. If absent, events are kept forever.
 	Retention *Retention `protobuf:"bytes,56,opt,name=retention,proto3" json:"retention,omitempty"`
@@ -1791,7 +1791,8 @@ type Group struct {
 	Settings *GroupSettings `protobuf:"bytes,7,opt,name=settings,proto3" json:"settings,omitempty"`
 	// The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none.
 	Handler string `protobuf:"bytes,70,opt,name=handler,proto3" json:"handler,omitempty"`
-	// The principal that the group belongs to: its creator, unless that administers the topic. See `Role.groups`.
+	// The principal that the group belongs to: its creator, or `admin` without access control. Empty if the group was
+	// created below feature level 7. See `Role.groups`.
 	Owner string `protobuf:"bytes,100,opt,name=owner,proto3" json:"owner,omitempty"`
 	// After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
 	// `id`, so that a consumer recognises its group after a switch.
@@ -2111,7 +2112,8 @@ type CreateGroupRequest struct {
 	Start StartAt `protobuf:"varint,4,opt,name=start,proto3,enum=weft.v1.StartAt" json:"start,omitempty"`
 	// Absent settings take their defaults.
 	Settings *GroupSettings `protobuf:"bytes,5,opt,name=settings,proto3" json:"settings,omitempty"`
-	// The principal that the group will belong to. Ignored unless the caller administers the topic, and below feature level 7.
+	// The principal that the group will belong to, or `*` for none. Ignored unless the caller administers the topic, and
+	// below feature level 7.
 	Owner         string `protobuf:"bytes,100,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6409,8 +6411,8 @@ func (x *RejectedEvent) GetError() *Error {
 
 type OpenProducerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A name keeps the producer's identity across restarts: the same name gets the same ID and the next epoch. If empty,
-	// the producer gets a new ID.
+	// A name keeps the producer's identity across restarts: the same name of the same principal gets the same ID and the
+	// next epoch. If empty, the producer gets a new ID.
 	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

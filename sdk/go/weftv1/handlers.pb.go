@@ -371,7 +371,9 @@ type HandleResponse struct {
 	Result *Event `protobuf:"bytes,4,opt,name=result,proto3" json:"result,omitempty"`
 	// With PUBLISH, the events to publish: at most 1,000 and 4 MiB. With any other verdict, they make the response
 	// invalid.
-	Outputs       []*Output `protobuf:"bytes,5,rep,name=outputs,proto3" json:"outputs,omitempty"`
+	Outputs []*Output `protobuf:"bytes,5,rep,name=outputs,proto3" json:"outputs,omitempty"`
+	// With RETRY: the event is redelivered after `delay_ms` without using an attempt.
+	Postpone      bool `protobuf:"varint,380,opt,name=postpone,proto3" json:"postpone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -441,6 +443,13 @@ func (x *HandleResponse) GetOutputs() []*Output {
 	return nil
 }
 
+func (x *HandleResponse) GetPostpone() bool {
+	if x != nil {
+		return x.Postpone
+	}
+	return false
+}
+
 type HandleBatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One response per event, in request order.
@@ -508,7 +517,10 @@ type BindHandlerRequest struct {
 	// Signs the requests to a webhook or an HTTP service as Standard Webhooks specifies, once with each secret. A secret
 	// is "whsec_" and 24 to 64 random bytes in Base64. Pass one, or two during a rotation. If empty, the group keeps its
 	// secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them.
-	Secrets       []string `protobuf:"bytes,9,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	Secrets []string `protobuf:"bytes,9,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	// Sends events to a webhook without first asking for its consent with the CloudEvents handshake. Requires `admin` on
+	// the cluster.
+	SkipHandshake bool `protobuf:"varint,10,opt,name=skip_handshake,json=skipHandshake,proto3" json:"skip_handshake,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -604,6 +616,13 @@ func (x *BindHandlerRequest) GetSecrets() []string {
 		return x.Secrets
 	}
 	return nil
+}
+
+func (x *BindHandlerRequest) GetSkipHandshake() bool {
+	if x != nil {
+		return x.SkipHandshake
+	}
+	return false
 }
 
 type UnbindHandlerRequest struct {
@@ -841,7 +860,9 @@ type Handler struct {
 	// See `BindHandlerRequest.structured`.
 	Structured bool `protobuf:"varint,8,opt,name=structured,proto3" json:"structured,omitempty"`
 	// The number of secrets with which requests are signed. See `BindHandlerRequest.secrets`.
-	SecretCount   uint32 `protobuf:"varint,9,opt,name=secret_count,json=secretCount,proto3" json:"secret_count,omitempty"`
+	SecretCount uint32 `protobuf:"varint,9,opt,name=secret_count,json=secretCount,proto3" json:"secret_count,omitempty"`
+	// See `BindHandlerRequest.skip_handshake`.
+	SkipHandshake bool `protobuf:"varint,10,opt,name=skip_handshake,json=skipHandshake,proto3" json:"skip_handshake,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -937,6 +958,13 @@ func (x *Handler) GetSecretCount() uint32 {
 		return x.SecretCount
 	}
 	return 0
+}
+
+func (x *Handler) GetSkipHandshake() bool {
+	if x != nil {
+		return x.SkipHandshake
+	}
+	return false
 }
 
 type FinishEventRequest struct {
@@ -1048,15 +1076,16 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\rR\aattempt\x12$\n" +
 	"\x05event\x18\x04 \x01(\v2\x0e.weft.v1.EventR\x05event\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\tR\x05token\"\xc2\x01\n" +
+	"\x05token\x18\x05 \x01(\tR\x05token\"\xdf\x01\n" +
 	"\x0eHandleResponse\x12*\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x10.weft.v1.VerdictR\averdict\x12\x19\n" +
 	"\bdelay_ms\x18\x02 \x01(\rR\adelayMs\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12&\n" +
 	"\x06result\x18\x04 \x01(\v2\x0e.weft.v1.EventR\x06result\x12)\n" +
-	"\aoutputs\x18\x05 \x03(\v2\x0f.weft.v1.OutputR\aoutputs\"L\n" +
+	"\aoutputs\x18\x05 \x03(\v2\x0f.weft.v1.OutputR\aoutputs\x12\x1b\n" +
+	"\bpostpone\x18\xfc\x02 \x01(\bR\bpostpone\"L\n" +
 	"\x13HandleBatchResponse\x125\n" +
-	"\tresponses\x18\x01 \x03(\v2\x17.weft.v1.HandleResponseR\tresponses\"\x8a\x02\n" +
+	"\tresponses\x18\x01 \x03(\v2\x17.weft.v1.HandleResponseR\tresponses\"\xb1\x02\n" +
 	"\x12BindHandlerRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -1068,7 +1097,9 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"\n" +
 	"structured\x18\b \x01(\bR\n" +
 	"structured\x12\x18\n" +
-	"\asecrets\x18\t \x03(\tR\asecrets\"`\n" +
+	"\asecrets\x18\t \x03(\tR\asecrets\x12%\n" +
+	"\x0eskip_handshake\x18\n" +
+	" \x01(\bR\rskipHandshake\"`\n" +
 	"\x14UnbindHandlerRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -1082,7 +1113,7 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"page_token\x18\x0f \x01(\tR\tpageToken\"l\n" +
 	"\x14ListHandlersResponse\x12,\n" +
 	"\bhandlers\x18\x01 \x03(\v2\x10.weft.v1.HandlerR\bhandlers\x12&\n" +
-	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken\"\x8c\x02\n" +
+	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken\"\xb3\x02\n" +
 	"\aHandler\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
@@ -1094,7 +1125,9 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"\n" +
 	"structured\x18\b \x01(\bR\n" +
 	"structured\x12!\n" +
-	"\fsecret_count\x18\t \x01(\rR\vsecretCount\"_\n" +
+	"\fsecret_count\x18\t \x01(\rR\vsecretCount\x12%\n" +
+	"\x0eskip_handshake\x18\n" +
+	" \x01(\bR\rskipHandshake\"_\n" +
 	"\x12FinishEventRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x123\n" +
 	"\bresponse\x18\x02 \x01(\v2\x17.weft.v1.HandleResponseR\bresponse\"\x15\n" +

@@ -635,7 +635,9 @@ type ServiceTraffic struct {
 	// "(anonymous)".
 	Callers []*NamedTraffic `protobuf:"bytes,9,rep,name=callers,proto3" json:"callers,omitempty"`
 	// The callers that are this service's own instances, by their names in `callers`, with `details`.
-	ServedBy      []string `protobuf:"bytes,10,rep,name=served_by,json=servedBy,proto3" json:"served_by,omitempty"`
+	ServedBy []string `protobuf:"bytes,10,rep,name=served_by,json=servedBy,proto3" json:"served_by,omitempty"`
+	// Whether an instance is unresponsive, and no other has responded in the last 10 s.
+	Unresponsive  bool `protobuf:"varint,11,opt,name=unresponsive,proto3" json:"unresponsive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -738,6 +740,13 @@ func (x *ServiceTraffic) GetServedBy() []string {
 		return x.ServedBy
 	}
 	return nil
+}
+
+func (x *ServiceTraffic) GetUnresponsive() bool {
+	if x != nil {
+		return x.Unresponsive
+	}
+	return false
 }
 
 // The calls of one route or caller. Each node tracks 100 of each per service, and counts the rest as "(other)".
@@ -948,6 +957,9 @@ type InstanceTraffic struct {
 	EjectedBy []string `protobuf:"bytes,5,rep,name=ejected_by,json=ejectedBy,proto3" json:"ejected_by,omitempty"`
 	// Why one of those nodes ejected it.
 	EjectionReason string `protobuf:"bytes,6,opt,name=ejection_reason,json=ejectionReason,proto3" json:"ejection_reason,omitempty"`
+	// For how long calls have waited without any response, in milliseconds. 0 unless at least 3 calls are unanswered, and that
+	// time is at least 10 s and twice the instance's last latency.
+	UnresponsiveMs uint64 `protobuf:"varint,7,opt,name=unresponsive_ms,json=unresponsiveMs,proto3" json:"unresponsive_ms,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1022,6 +1034,13 @@ func (x *InstanceTraffic) GetEjectionReason() string {
 		return x.EjectionReason
 	}
 	return ""
+}
+
+func (x *InstanceTraffic) GetUnresponsiveMs() uint64 {
+	if x != nil {
+		return x.UnresponsiveMs
+	}
+	return 0
 }
 
 type TapServiceRequest struct {
@@ -1723,7 +1742,7 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\amean_us\x18\t \x01(\x04R\x06meanUs\x12\x18\n" +
 	"\adenials\x18\n" +
 	" \x01(\x04R\adenialsB\x0f\n" +
-	"\r_success_rate\"\xb1\x03\n" +
+	"\r_success_rate\"\xd5\x03\n" +
 	"\x0eServiceTraffic\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12+\n" +
@@ -1735,7 +1754,8 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\x06routes\x18\b \x03(\v2\x15.weft.v1.NamedTrafficR\x06routes\x12/\n" +
 	"\acallers\x18\t \x03(\v2\x15.weft.v1.NamedTrafficR\acallers\x12\x1b\n" +
 	"\tserved_by\x18\n" +
-	" \x03(\tR\bservedBy\"\xb2\x01\n" +
+	" \x03(\tR\bservedBy\x12\"\n" +
+	"\funresponsive\x18\v \x01(\bR\funresponsive\"\xb2\x01\n" +
 	"\fNamedTraffic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x05stats\x18\x02 \x01(\v2\x15.weft.v1.TrafficStatsR\x05stats\x12\x18\n" +
@@ -1750,7 +1770,7 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\rSubsetTraffic\x12\x16\n" +
 	"\x06subset\x18\x01 \x01(\tR\x06subset\x12\x1c\n" +
 	"\tinstances\x18\x02 \x01(\rR\tinstances\x12+\n" +
-	"\x05stats\x18\x03 \x01(\v2\x15.weft.v1.TrafficStatsR\x05stats\"\xca\x01\n" +
+	"\x05stats\x18\x03 \x01(\v2\x15.weft.v1.TrafficStatsR\x05stats\"\xf3\x01\n" +
 	"\x0fInstanceTraffic\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12+\n" +
@@ -1758,7 +1778,8 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\afailing\x18\x04 \x01(\bR\afailing\x12\x1d\n" +
 	"\n" +
 	"ejected_by\x18\x05 \x03(\tR\tejectedBy\x12'\n" +
-	"\x0fejection_reason\x18\x06 \x01(\tR\x0eejectionReason\"\x84\x01\n" +
+	"\x0fejection_reason\x18\x06 \x01(\tR\x0eejectionReason\x12'\n" +
+	"\x0funresponsive_ms\x18\a \x01(\x04R\x0eunresponsiveMs\"\x84\x01\n" +
 	"\x11TapServiceRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x16\n" +

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from weft.v1 import cluster_pb2 as _cluster_pb2
 from weft.v1 import events_pb2 as _events_pb2
 from weft.v1 import schedules_pb2 as _schedules_pb2
@@ -20,6 +21,26 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _WriteModeLease:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _WriteModeLeaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WriteModeLease.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    WRITE_MODE_LEASE_UNSPECIFIED: _WriteModeLease.ValueType  # 0
+    WRITE_MODE_LEASE_BEGIN: _WriteModeLease.ValueType  # 1
+    WRITE_MODE_LEASE_RENEW: _WriteModeLease.ValueType  # 2
+    """Fails with FAILED_PRECONDITION if the switch's write mode has ended."""
+
+class WriteModeLease(_WriteModeLease, metaclass=_WriteModeLeaseEnumTypeWrapper):
+    """With a lease, a write mode below SEALED ends 10 seconds after the last request, so that a killed switch does not stop a cluster."""
+
+WRITE_MODE_LEASE_UNSPECIFIED: WriteModeLease.ValueType  # 0
+WRITE_MODE_LEASE_BEGIN: WriteModeLease.ValueType  # 1
+WRITE_MODE_LEASE_RENEW: WriteModeLease.ValueType  # 2
+"""Fails with FAILED_PRECONDITION if the switch's write mode has ended."""
+Global___WriteModeLease: _TypeAlias = WriteModeLease  # noqa: Y015
 
 @_typing.final
 class ExportPartitionRequest(_message.Message):
@@ -580,6 +601,7 @@ class CutPage(_message.Message):
     IS_SEALED_FIELD_NUMBER: _builtins.int
     SESSIONS_FIELD_NUMBER: _builtins.int
     TRANSACTIONAL_IDS_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
     has_more: _builtins.bool
     """Whether another page follows."""
     is_sealed: _builtins.bool
@@ -600,6 +622,10 @@ class CutPage(_message.Message):
 
     @_builtins.property
     def transactional_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def awaited(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The events whose publishers wait with HANDLED, under the same conditions."""
+
     def __init__(
         self,
         *,
@@ -611,10 +637,11 @@ class CutPage(_message.Message):
         is_sealed: _builtins.bool = ...,
         sessions: _abc.Iterable[Global___CutSession] | None = ...,
         transactional_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        awaited: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursors", b"cursors", "has_more", b"has_more", "is_sealed", b"is_sealed", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions", "schedules", b"schedules", "sessions", b"sessions", "transactional_ids", b"transactional_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "cursors", b"cursors", "has_more", b"has_more", "is_sealed", b"is_sealed", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions", "schedules", b"schedules", "sessions", b"sessions", "transactional_ids", b"transactional_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1335,21 +1362,27 @@ class AttachMirror(_message.Message):
     SOURCE_FIELD_NUMBER: _builtins.int
     TAKES_OVER_FIELD_NUMBER: _builtins.int
     IS_SWITCH_FIELD_NUMBER: _builtins.int
+    SELECTION_FIELD_NUMBER: _builtins.int
     source: _builtins.str
     """See `MirrorStatus.source`. Fails with FAILED_PRECONDITION if the mirror has another."""
     takes_over: _builtins.bool
     """Replaces the current holder. During a switch, only another switch can."""
     is_switch: _builtins.bool
+    @_builtins.property
+    def selection(self) -> _cluster_pb2.MirrorSelection:
+        """Replaces `MirrorStatus.selection`. At most 64 KiB. Ignored below feature level 7."""
+
     def __init__(
         self,
         *,
         source: _builtins.str = ...,
         takes_over: _builtins.bool = ...,
         is_switch: _builtins.bool = ...,
+        selection: _cluster_pb2.MirrorSelection | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_switch", b"is_switch", "source", b"source", "takes_over", b"takes_over"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_switch", b"is_switch", "selection", b"selection", "source", b"source", "takes_over", b"takes_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1434,11 +1467,14 @@ class MirroredTopic(_message.Message):
     OFFSET_FLOOR_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
     FIRST_EPOCH_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
     identity: _builtins.int
     """Distinguishes the source's topics of this name."""
     offset_floor: _builtins.int
     first_epoch: _builtins.int
     """See `PartitionExport`. A promotion continues above it."""
+    term: _builtins.int
+    """In a planned switch, the highest Raft term of the topic's partitions. Ignored below feature level 7."""
     @_builtins.property
     def settings(self) -> _events_pb2.Topic:
         """The topic at the source. Its ID is kept if this cluster has not used it."""
@@ -1463,10 +1499,11 @@ class MirroredTopic(_message.Message):
         offset_floor: _builtins.int = ...,
         origin: Global___TopicOrigin | None = ...,
         first_epoch: _builtins.int = ...,
+        term: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["origin", b"origin", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_epoch", b"first_epoch", "former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "origin", b"origin", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_epoch", b"first_epoch", "former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "origin", b"origin", "settings", b"settings", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1602,6 +1639,7 @@ class MirrorStep(_message.Message):
     BOUNDS_FIELD_NUMBER: _builtins.int
     IS_FINAL_FIELD_NUMBER: _builtins.int
     SESSIONS_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
     epoch: _builtins.int
     """See `MirrorStatus.epoch`."""
     from_offset: _builtins.int
@@ -1617,6 +1655,10 @@ class MirrorStep(_message.Message):
     def sessions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """`CutSession.state` of the sessions to continue."""
 
+    @_builtins.property
+    def awaited(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The partition's part of `CutPage.awaited`, with this cluster's group IDs. Ignored below feature level 7."""
+
     def __init__(
         self,
         *,
@@ -1627,10 +1669,11 @@ class MirrorStep(_message.Message):
         bounds: Global___MirrorBounds | None = ...,
         is_final: _builtins.bool = ...,
         sessions: _abc.Iterable[_builtins.bytes] | None = ...,
+        awaited: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds", "end_offset", b"end_offset", "epoch", b"epoch", "from_offset", b"from_offset", "is_final", b"is_final", "sessions", b"sessions", "source_mark", b"source_mark"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "bounds", b"bounds", "end_offset", b"end_offset", "epoch", b"epoch", "from_offset", b"from_offset", "is_final", b"is_final", "sessions", b"sessions", "source_mark", b"source_mark"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1762,7 +1805,13 @@ class SetWriteModeRequest(_message.Message):
     MODE_FIELD_NUMBER: _builtins.int
     SWITCH_ID_FIELD_NUMBER: _builtins.int
     REDIRECT_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    EXPIRED_LEASE_FIELD_NUMBER: _builtins.int
     mode: _cluster_pb2.WriteMode.ValueType
+    lease: Global___WriteModeLease.ValueType
+    """Ignored below feature level 7."""
+    expired_lease: _builtins.int
+    """Set by nodes. Allows writes, unless the lease was renewed after this registry index."""
     @_builtins.property
     def switch_id(self) -> Global___SwitchId:
         """The switch that makes the request. While another or a later switch restricts the cluster, the request fails with
@@ -1781,10 +1830,12 @@ class SetWriteModeRequest(_message.Message):
         mode: _cluster_pb2.WriteMode.ValueType = ...,
         switch_id: Global___SwitchId | None = ...,
         redirect: _cluster_pb2.ClusterRedirect | None = ...,
+        lease: Global___WriteModeLease.ValueType = ...,
+        expired_lease: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["redirect", b"redirect", "switch_id", b"switch_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode", "redirect", b"redirect", "switch_id", b"switch_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expired_lease", b"expired_lease", "lease", b"lease", "mode", b"mode", "redirect", b"redirect", "switch_id", b"switch_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -783,6 +783,7 @@ class MirrorStatus(_message.Message):
     ROUND_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
     FENCE_FIELD_NUMBER: _builtins.int
+    SELECTION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     source: _builtins.str
     """The kind and ID of the source cluster, such as "weft:5904de866606ad00"."""
@@ -816,6 +817,10 @@ class MirrorStatus(_message.Message):
     def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___MirrorGap]:
         """The last 16 gaps, oldest first."""
 
+    @_builtins.property
+    def selection(self) -> Global___MirrorSelection:
+        """The selection of the last process that attached. Absent below feature level 7."""
+
     def __init__(
         self,
         *,
@@ -835,14 +840,45 @@ class MirrorStatus(_message.Message):
         round: Global___MirrorRound | None = ...,
         gaps: _abc.Iterable[Global___MirrorGap] | None = ...,
         fence: Global___MirrorFence.ValueType = ...,
+        selection: Global___MirrorSelection | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "round", b"round"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "round", b"round", "selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "cut_ms", b"cut_ms", "epoch", b"epoch", "fence", b"fence", "gaps", b"gaps", "holder", b"holder", "is_stopped", b"is_stopped", "lag_ms", b"lag_ms", "name", b"name", "phase", b"phase", "problem", b"problem", "promotion", b"promotion", "reported_ms", b"reported_ms", "round", b"round", "running", b"running", "source", b"source"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "cut_ms", b"cut_ms", "epoch", b"epoch", "fence", b"fence", "gaps", b"gaps", "holder", b"holder", "is_stopped", b"is_stopped", "lag_ms", b"lag_ms", "name", b"name", "phase", b"phase", "problem", b"problem", "promotion", b"promotion", "reported_ms", b"reported_ms", "round", b"round", "running", b"running", "selection", b"selection", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MirrorStatus: _TypeAlias = MirrorStatus  # noqa: Y015
+
+@_typing.final
+class MirrorSelection(_message.Message):
+    """The topics that a mirror copies."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPICS_FIELD_NUMBER: _builtins.int
+    EXCLUDED_TOPICS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The patterns of `--topic`. Empty for a Weft source."""
+
+    @_builtins.property
+    def excluded_topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The patterns of `--exclude-topic`, or for a Weft source its topics as `NAMESPACE/NAME`."""
+
+    def __init__(
+        self,
+        *,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        excluded_topics: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["excluded_topics", b"excluded_topics", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorSelection: _TypeAlias = MirrorSelection  # noqa: Y015
 
 @_typing.final
 class MirrorRound(_message.Message):

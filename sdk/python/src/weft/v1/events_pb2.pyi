@@ -331,8 +331,8 @@ class Topic(_message.Message):
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
     dedup_window_ms: _builtins.int
     """Deduplication window in milliseconds; 0 disables deduplication. An event with the same `source` and `id` as one
-    stored with the same key within the window is not stored again, and gets the original receipt. Events without
-    an `id`, and Kafka's records, are always stored.
+    stored by the same principal with the same key within the window is not stored again, and gets the original
+    receipt. Events without an `id`, and Kafka's records, are always stored.
     """
     partitioner: Global___Partitioner.ValueType
     """The function that maps keys to partitions. UNSPECIFIED means WEFT."""
@@ -1041,7 +1041,9 @@ class Group(_message.Message):
     handler: _builtins.str
     """The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none."""
     owner: _builtins.str
-    """The principal that the group belongs to: its creator, unless that administers the topic. See `Role.groups`."""
+    """The principal that the group belongs to: its creator, or `admin` without access control. Empty if the group was
+    created below feature level 7. See `Role.groups`.
+    """
     original_id: _builtins.int
     """After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
     `id`, so that a consumer recognises its group after a switch.
@@ -1262,7 +1264,9 @@ class CreateGroupRequest(_message.Message):
     start: Global___StartAt.ValueType
     """The initial position: EARLIEST (the default) or NOW. This setting cannot be changed later."""
     owner: _builtins.str
-    """The principal that the group will belong to. Ignored unless the caller administers the topic, and below feature level 7."""
+    """The principal that the group will belong to, or `*` for none. Ignored unless the caller administers the topic, and
+    below feature level 7.
+    """
     @_builtins.property
     def settings(self) -> Global___GroupSettings:
         """Absent settings take their defaults."""
@@ -3289,8 +3293,8 @@ class OpenProducerRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """A name keeps the producer's identity across restarts: the same name gets the same ID and the next epoch. If empty,
-    the producer gets a new ID.
+    """A name keeps the producer's identity across restarts: the same name of the same principal gets the same ID and the
+    next epoch. If empty, the producer gets a new ID.
     """
     def __init__(
         self,

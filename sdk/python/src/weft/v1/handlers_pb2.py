@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from weft.v1 import events_pb2 as weft_dot_v1_dot_events__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16weft/v1/handlers.proto\x12\x07weft.v1\x1a\x14weft/v1/events.proto\"e\n\rHandleRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12#\n\x05\x65vent\x18\x04 \x01(\x0b\x32\x14.weft.v1.PushedEvent\"k\n\x12HandleBatchRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12$\n\x06\x65vents\x18\x04 \x03(\x0b\x32\x14.weft.v1.PushedEvent\"o\n\x0bPushedEvent\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\r\x12\x1d\n\x05\x65vent\x18\x04 \x01(\x0b\x32\x0e.weft.v1.Event\x12\r\n\x05token\x18\x05 \x01(\t\"\x97\x01\n\x0eHandleResponse\x12!\n\x07verdict\x18\x01 \x01(\x0e\x32\x10.weft.v1.Verdict\x12\x10\n\x08\x64\x65lay_ms\x18\x02 \x01(\r\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x1e\n\x06result\x18\x04 \x01(\x0b\x32\x0e.weft.v1.Event\x12 \n\x07outputs\x18\x05 \x03(\x0b\x32\x0f.weft.v1.Output\"A\n\x13HandleBatchResponse\x12*\n\tresponses\x18\x01 \x03(\x0b\x32\x17.weft.v1.HandleResponse\"\xbc\x01\n\x12\x42indHandlerRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12\x0f\n\x07service\x18\x04 \x01(\t\x12\x0e\n\x06method\x18\x05 \x01(\t\x12\x1f\n\x05start\x18\x06 \x01(\x0e\x32\x10.weft.v1.StartAt\x12\x0e\n\x06\x66ilter\x18\x07 \x01(\t\x12\x12\n\nstructured\x18\x08 \x01(\x08\x12\x0f\n\x07secrets\x18\t \x03(\t\"G\n\x14UnbindHandlerRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\"\x17\n\x15UnbindHandlerResponse\"^\n\x13ListHandlersRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\r\n\x05topic\x18\x02 \x01(\t\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"S\n\x14ListHandlersResponse\x12\"\n\x08handlers\x18\x01 \x03(\x0b\x32\x10.weft.v1.Handler\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\"\xbb\x01\n\x07Handler\x12\r\n\x05topic\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x0e\n\x06method\x18\x04 \x01(\t\x12$\n\x05state\x18\x05 \x01(\x0e\x32\x15.weft.v1.HandlerState\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\x10\n\x08since_ms\x18\x07 \x01(\x03\x12\x12\n\nstructured\x18\x08 \x01(\x08\x12\x14\n\x0csecret_count\x18\t \x01(\r\"N\n\x12\x46inishEventRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12)\n\x08response\x18\x02 \x01(\x0b\x32\x17.weft.v1.HandleResponse\"\x15\n\x13\x46inishEventResponse*\x87\x01\n\x07Verdict\x12\x17\n\x13VERDICT_UNSPECIFIED\x10\x00\x12\x13\n\x0fVERDICT_HANDLED\x10\x01\x12\x11\n\rVERDICT_RETRY\x10\x02\x12\x10\n\x0cVERDICT_PARK\x10\x03\x12\x14\n\x10VERDICT_ACCEPTED\x10\x04\x12\x13\n\x0fVERDICT_PUBLISH\x10\x05*|\n\x0cHandlerState\x12\x1d\n\x19HANDLER_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13HANDLER_STATE_READY\x10\x01\x12\x19\n\x15HANDLER_STATE_WAITING\x10\x02\x12\x19\n\x15HANDLER_STATE_FAILING\x10\x03\x32\xaf\x02\n\x08Handlers\x12<\n\x0b\x42indHandler\x12\x1b.weft.v1.BindHandlerRequest\x1a\x10.weft.v1.Handler\x12N\n\rUnbindHandler\x12\x1d.weft.v1.UnbindHandlerRequest\x1a\x1e.weft.v1.UnbindHandlerResponse\x12K\n\x0cListHandlers\x12\x1c.weft.v1.ListHandlersRequest\x1a\x1d.weft.v1.ListHandlersResponse\x12H\n\x0b\x46inishEvent\x12\x1b.weft.v1.FinishEventRequest\x1a\x1c.weft.v1.FinishEventResponse2\x93\x01\n\x0c\x45ventHandler\x12\x39\n\x06Handle\x12\x16.weft.v1.HandleRequest\x1a\x17.weft.v1.HandleResponse\x12H\n\x0bHandleBatch\x12\x1b.weft.v1.HandleBatchRequest\x1a\x1c.weft.v1.HandleBatchResponseB2\n\x07weft.v1B\rHandlersProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16weft/v1/handlers.proto\x12\x07weft.v1\x1a\x14weft/v1/events.proto\"e\n\rHandleRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12#\n\x05\x65vent\x18\x04 \x01(\x0b\x32\x14.weft.v1.PushedEvent\"k\n\x12HandleBatchRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12$\n\x06\x65vents\x18\x04 \x03(\x0b\x32\x14.weft.v1.PushedEvent\"o\n\x0bPushedEvent\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\r\x12\x1d\n\x05\x65vent\x18\x04 \x01(\x0b\x32\x0e.weft.v1.Event\x12\r\n\x05token\x18\x05 \x01(\t\"\xaa\x01\n\x0eHandleResponse\x12!\n\x07verdict\x18\x01 \x01(\x0e\x32\x10.weft.v1.Verdict\x12\x10\n\x08\x64\x65lay_ms\x18\x02 \x01(\r\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x1e\n\x06result\x18\x04 \x01(\x0b\x32\x0e.weft.v1.Event\x12 \n\x07outputs\x18\x05 \x03(\x0b\x32\x0f.weft.v1.Output\x12\x11\n\x08postpone\x18\xfc\x02 \x01(\x08\"A\n\x13HandleBatchResponse\x12*\n\tresponses\x18\x01 \x03(\x0b\x32\x17.weft.v1.HandleResponse\"\xd4\x01\n\x12\x42indHandlerRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\x12\x0f\n\x07service\x18\x04 \x01(\t\x12\x0e\n\x06method\x18\x05 \x01(\t\x12\x1f\n\x05start\x18\x06 \x01(\x0e\x32\x10.weft.v1.StartAt\x12\x0e\n\x06\x66ilter\x18\x07 \x01(\t\x12\x12\n\nstructured\x18\x08 \x01(\x08\x12\x0f\n\x07secrets\x18\t \x03(\t\x12\x16\n\x0eskip_handshake\x18\n \x01(\x08\"G\n\x14UnbindHandlerRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05group\x18\x03 \x01(\t\"\x17\n\x15UnbindHandlerResponse\"^\n\x13ListHandlersRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\r\n\x05topic\x18\x02 \x01(\t\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"S\n\x14ListHandlersResponse\x12\"\n\x08handlers\x18\x01 \x03(\x0b\x32\x10.weft.v1.Handler\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\"\xd3\x01\n\x07Handler\x12\r\n\x05topic\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x0e\n\x06method\x18\x04 \x01(\t\x12$\n\x05state\x18\x05 \x01(\x0e\x32\x15.weft.v1.HandlerState\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\x10\n\x08since_ms\x18\x07 \x01(\x03\x12\x12\n\nstructured\x18\x08 \x01(\x08\x12\x14\n\x0csecret_count\x18\t \x01(\r\x12\x16\n\x0eskip_handshake\x18\n \x01(\x08\"N\n\x12\x46inishEventRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12)\n\x08response\x18\x02 \x01(\x0b\x32\x17.weft.v1.HandleResponse\"\x15\n\x13\x46inishEventResponse*\x87\x01\n\x07Verdict\x12\x17\n\x13VERDICT_UNSPECIFIED\x10\x00\x12\x13\n\x0fVERDICT_HANDLED\x10\x01\x12\x11\n\rVERDICT_RETRY\x10\x02\x12\x10\n\x0cVERDICT_PARK\x10\x03\x12\x14\n\x10VERDICT_ACCEPTED\x10\x04\x12\x13\n\x0fVERDICT_PUBLISH\x10\x05*|\n\x0cHandlerState\x12\x1d\n\x19HANDLER_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13HANDLER_STATE_READY\x10\x01\x12\x19\n\x15HANDLER_STATE_WAITING\x10\x02\x12\x19\n\x15HANDLER_STATE_FAILING\x10\x03\x32\xaf\x02\n\x08Handlers\x12<\n\x0b\x42indHandler\x12\x1b.weft.v1.BindHandlerRequest\x1a\x10.weft.v1.Handler\x12N\n\rUnbindHandler\x12\x1d.weft.v1.UnbindHandlerRequest\x1a\x1e.weft.v1.UnbindHandlerResponse\x12K\n\x0cListHandlers\x12\x1c.weft.v1.ListHandlersRequest\x1a\x1d.weft.v1.ListHandlersResponse\x12H\n\x0b\x46inishEvent\x12\x1b.weft.v1.FinishEventRequest\x1a\x1c.weft.v1.FinishEventResponse2\x93\x01\n\x0c\x45ventHandler\x12\x39\n\x06Handle\x12\x16.weft.v1.HandleRequest\x1a\x17.weft.v1.HandleResponse\x12H\n\x0bHandleBatch\x12\x1b.weft.v1.HandleBatchRequest\x1a\x1c.weft.v1.HandleBatchResponseB2\n\x07weft.v1B\rHandlersProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,10 +33,10 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'weft.v1.handlers_pb2', _glo
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007weft.v1B\rHandlersProtoP\001Z\026weft.local/weft/weftv1'
-  _globals['_VERDICT']._serialized_start=1367
-  _globals['_VERDICT']._serialized_end=1502
-  _globals['_HANDLERSTATE']._serialized_start=1504
-  _globals['_HANDLERSTATE']._serialized_end=1628
+  _globals['_VERDICT']._serialized_start=1434
+  _globals['_VERDICT']._serialized_end=1569
+  _globals['_HANDLERSTATE']._serialized_start=1571
+  _globals['_HANDLERSTATE']._serialized_end=1695
   _globals['_HANDLEREQUEST']._serialized_start=57
   _globals['_HANDLEREQUEST']._serialized_end=158
   _globals['_HANDLEBATCHREQUEST']._serialized_start=160
@@ -44,27 +44,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PUSHEDEVENT']._serialized_start=269
   _globals['_PUSHEDEVENT']._serialized_end=380
   _globals['_HANDLERESPONSE']._serialized_start=383
-  _globals['_HANDLERESPONSE']._serialized_end=534
-  _globals['_HANDLEBATCHRESPONSE']._serialized_start=536
-  _globals['_HANDLEBATCHRESPONSE']._serialized_end=601
-  _globals['_BINDHANDLERREQUEST']._serialized_start=604
-  _globals['_BINDHANDLERREQUEST']._serialized_end=792
-  _globals['_UNBINDHANDLERREQUEST']._serialized_start=794
-  _globals['_UNBINDHANDLERREQUEST']._serialized_end=865
-  _globals['_UNBINDHANDLERRESPONSE']._serialized_start=867
-  _globals['_UNBINDHANDLERRESPONSE']._serialized_end=890
-  _globals['_LISTHANDLERSREQUEST']._serialized_start=892
-  _globals['_LISTHANDLERSREQUEST']._serialized_end=986
-  _globals['_LISTHANDLERSRESPONSE']._serialized_start=988
-  _globals['_LISTHANDLERSRESPONSE']._serialized_end=1071
-  _globals['_HANDLER']._serialized_start=1074
-  _globals['_HANDLER']._serialized_end=1261
-  _globals['_FINISHEVENTREQUEST']._serialized_start=1263
-  _globals['_FINISHEVENTREQUEST']._serialized_end=1341
-  _globals['_FINISHEVENTRESPONSE']._serialized_start=1343
-  _globals['_FINISHEVENTRESPONSE']._serialized_end=1364
-  _globals['_HANDLERS']._serialized_start=1631
-  _globals['_HANDLERS']._serialized_end=1934
-  _globals['_EVENTHANDLER']._serialized_start=1937
-  _globals['_EVENTHANDLER']._serialized_end=2084
+  _globals['_HANDLERESPONSE']._serialized_end=553
+  _globals['_HANDLEBATCHRESPONSE']._serialized_start=555
+  _globals['_HANDLEBATCHRESPONSE']._serialized_end=620
+  _globals['_BINDHANDLERREQUEST']._serialized_start=623
+  _globals['_BINDHANDLERREQUEST']._serialized_end=835
+  _globals['_UNBINDHANDLERREQUEST']._serialized_start=837
+  _globals['_UNBINDHANDLERREQUEST']._serialized_end=908
+  _globals['_UNBINDHANDLERRESPONSE']._serialized_start=910
+  _globals['_UNBINDHANDLERRESPONSE']._serialized_end=933
+  _globals['_LISTHANDLERSREQUEST']._serialized_start=935
+  _globals['_LISTHANDLERSREQUEST']._serialized_end=1029
+  _globals['_LISTHANDLERSRESPONSE']._serialized_start=1031
+  _globals['_LISTHANDLERSRESPONSE']._serialized_end=1114
+  _globals['_HANDLER']._serialized_start=1117
+  _globals['_HANDLER']._serialized_end=1328
+  _globals['_FINISHEVENTREQUEST']._serialized_start=1330
+  _globals['_FINISHEVENTREQUEST']._serialized_end=1408
+  _globals['_FINISHEVENTRESPONSE']._serialized_start=1410
+  _globals['_FINISHEVENTRESPONSE']._serialized_end=1431
+  _globals['_HANDLERS']._serialized_start=1698
+  _globals['_HANDLERS']._serialized_end=2001
+  _globals['_EVENTHANDLER']._serialized_start=2004
+  _globals['_EVENTHANDLER']._serialized_end=2151
 # @@protoc_insertion_point(module_scope)

@@ -194,11 +194,14 @@ class HandleResponse(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
     OUTPUTS_FIELD_NUMBER: _builtins.int
+    POSTPONE_FIELD_NUMBER: _builtins.int
     verdict: Global___Verdict.ValueType
     delay_ms: _builtins.int
     """With RETRY, the delay before redelivery, in milliseconds. 0 selects the group's backoff."""
     reason: _builtins.str
     """With PARK, the reason, which is recorded with the parked event."""
+    postpone: _builtins.bool
+    """With RETRY: the event is redelivered after `delay_ms` without using an attempt."""
     @_builtins.property
     def result(self) -> _events_pb2.Event:
         """With HANDLED or PUBLISH, a reply to the requester, as in Events.Reply. It is discarded if no client is waiting for
@@ -219,10 +222,11 @@ class HandleResponse(_message.Message):
         reason: _builtins.str = ...,
         result: _events_pb2.Event | None = ...,
         outputs: _abc.Iterable[_events_pb2.Output] | None = ...,
+        postpone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "outputs", b"outputs", "reason", b"reason", "result", b"result", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "outputs", b"outputs", "postpone", b"postpone", "reason", b"reason", "result", b"result", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -263,6 +267,7 @@ class BindHandlerRequest(_message.Message):
     FILTER_FIELD_NUMBER: _builtins.int
     STRUCTURED_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
+    SKIP_HANDSHAKE_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     namespace: _builtins.str
     group: _builtins.str
@@ -283,6 +288,10 @@ class BindHandlerRequest(_message.Message):
     """Sends webhook requests in CloudEvents structured mode (application/cloudevents+json) instead of binary mode, which
     has the data in the body and the attributes in headers.
     """
+    skip_handshake: _builtins.bool
+    """Sends events to a webhook without first asking for its consent with the CloudEvents handshake. Requires `admin` on
+    the cluster.
+    """
     @_builtins.property
     def secrets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Signs the requests to a webhook or an HTTP service as Standard Webhooks specifies, once with each secret. A secret
@@ -302,10 +311,11 @@ class BindHandlerRequest(_message.Message):
         filter: _builtins.str = ...,
         structured: _builtins.bool = ...,
         secrets: _abc.Iterable[_builtins.str] | None = ...,
+        skip_handshake: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "group", b"group", "method", b"method", "namespace", b"namespace", "secrets", b"secrets", "service", b"service", "start", b"start", "structured", b"structured", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "group", b"group", "method", b"method", "namespace", b"namespace", "secrets", b"secrets", "service", b"service", "skip_handshake", b"skip_handshake", "start", b"start", "structured", b"structured", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -421,6 +431,7 @@ class Handler(_message.Message):
     SINCE_MS_FIELD_NUMBER: _builtins.int
     STRUCTURED_FIELD_NUMBER: _builtins.int
     SECRET_COUNT_FIELD_NUMBER: _builtins.int
+    SKIP_HANDSHAKE_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     group: _builtins.str
     service: _builtins.str
@@ -434,6 +445,8 @@ class Handler(_message.Message):
     """See `BindHandlerRequest.structured`."""
     secret_count: _builtins.int
     """The number of secrets with which requests are signed. See `BindHandlerRequest.secrets`."""
+    skip_handshake: _builtins.bool
+    """See `BindHandlerRequest.skip_handshake`."""
     def __init__(
         self,
         *,
@@ -446,10 +459,11 @@ class Handler(_message.Message):
         since_ms: _builtins.int = ...,
         structured: _builtins.bool = ...,
         secret_count: _builtins.int = ...,
+        skip_handshake: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "method", b"method", "problem", b"problem", "secret_count", b"secret_count", "service", b"service", "since_ms", b"since_ms", "state", b"state", "structured", b"structured", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "method", b"method", "problem", b"problem", "secret_count", b"secret_count", "service", b"service", "since_ms", b"since_ms", "skip_handshake", b"skip_handshake", "state", b"state", "structured", b"structured", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

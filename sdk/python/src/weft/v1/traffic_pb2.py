@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from weft.v1 import access_pb2 as weft_dot_v1_dot_access__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15weft/v1/traffic.proto\x12\x07weft.v1\x1a\x14weft/v1/access.proto\"o\n\x11GetTrafficRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x11\n\twindow_ms\x18\x03 \x01(\r\x12\x0f\n\x07\x64\x65tails\x18\x04 \x01(\x08\x12\x12\n\nsubset_key\x18\x05 \x01(\t\"\xbf\x01\n\rTrafficReport\x12)\n\x08services\x18\x01 \x03(\x0b\x32\x17.weft.v1.ServiceTraffic\x12\x11\n\twindow_ms\x18\x02 \x01(\r\x12\r\n\x05nodes\x18\x03 \x01(\r\x12+\n\rmissing_nodes\x18\x04 \x03(\x0b\x32\x14.weft.v1.MissingNode\x12\x11\n\ttruncated\x18\x05 \x01(\x08\x12!\n\x08\x62ypasses\x18\x06 \x03(\x0b\x32\x0f.weft.v1.Bypass\"\xa4\x01\n\x06\x42ypass\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x10\n\x08workload\x18\x02 \x01(\t\x12\x0f\n\x07inbound\x18\x03 \x01(\x08\x12\x0c\n\x04peer\x18\x04 \x01(\t\x12\x0c\n\x04port\x18\x05 \x01(\r\x12\x0f\n\x07service\x18\x06 \x01(\t\x12\x13\n\x0b\x63onnections\x18\x07 \x01(\x04\x12\x0f\n\x07idle_ms\x18\x08 \x01(\x04\x12\x11\n\tpeer_name\x18\t \x01(\t\"+\n\x0bMissingNode\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\xe2\x01\n\x0cTrafficStats\x12\r\n\x05\x63\x61lls\x18\x01 \x01(\x04\x12\x10\n\x08\x66\x61ilures\x18\x02 \x01(\x04\x12\x12\n\nrejections\x18\x03 \x01(\x04\x12\x15\n\rcancellations\x18\x04 \x01(\x04\x12\x18\n\x10\x63\x61lls_per_second\x18\x05 \x01(\x01\x12\x19\n\x0csuccess_rate\x18\x06 \x01(\x01H\x00\x88\x01\x01\x12\x0e\n\x06p50_us\x18\x07 \x01(\x04\x12\x0e\n\x06p99_us\x18\x08 \x01(\x04\x12\x0f\n\x07mean_us\x18\t \x01(\x04\x12\x0f\n\x07\x64\x65nials\x18\n \x01(\x04\x42\x0f\n\r_success_rate\"\xd0\x02\n\x0eServiceTraffic\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12$\n\x05stats\x18\x03 \x01(\x0b\x32\x15.weft.v1.TrafficStats\x12\x0f\n\x07\x66\x61iling\x18\x04 \x01(\x08\x12+\n\ropen_circuits\x18\x05 \x03(\x0b\x32\x14.weft.v1.OpenCircuit\x12\'\n\x07subsets\x18\x06 \x03(\x0b\x32\x16.weft.v1.SubsetTraffic\x12+\n\tinstances\x18\x07 \x03(\x0b\x32\x18.weft.v1.InstanceTraffic\x12%\n\x06routes\x18\x08 \x03(\x0b\x32\x15.weft.v1.NamedTraffic\x12&\n\x07\x63\x61llers\x18\t \x03(\x0b\x32\x15.weft.v1.NamedTraffic\x12\x11\n\tserved_by\x18\n \x03(\t\"\x8a\x01\n\x0cNamedTraffic\x12\x0c\n\x04name\x18\x01 \x01(\t\x12$\n\x05stats\x18\x02 \x01(\x0b\x32\x15.weft.v1.TrafficStats\x12\x0f\n\x07\x66\x61iling\x18\x03 \x01(\x08\x12\'\n\nencryption\x18\x04 \x01(\x0e\x32\x13.weft.v1.Encryption\x12\x0c\n\x04open\x18\x05 \x01(\r\",\n\x0bOpenCircuit\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\r\n\x05nodes\x18\x02 \x03(\t\"X\n\rSubsetTraffic\x12\x0e\n\x06subset\x18\x01 \x01(\t\x12\x11\n\tinstances\x18\x02 \x01(\r\x12$\n\x05stats\x18\x03 \x01(\x0b\x32\x15.weft.v1.TrafficStats\"\x92\x01\n\x0fInstanceTraffic\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12$\n\x05stats\x18\x03 \x01(\x0b\x32\x15.weft.v1.TrafficStats\x12\x0f\n\x07\x66\x61iling\x18\x04 \x01(\x08\x12\x12\n\nejected_by\x18\x05 \x03(\t\x12\x17\n\x0f\x65jection_reason\x18\x06 \x01(\t\"\\\n\x11TapServiceRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0e\n\x06method\x18\x03 \x01(\t\x12\x13\n\x0b\x65rrors_only\x18\x04 \x01(\x08\"m\n\x08TapBatch\x12#\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x14.weft.v1.CallSummary\x12\x0f\n\x07\x64ropped\x18\x02 \x01(\x04\x12+\n\rmissing_nodes\x18\x03 \x03(\x0b\x32\x14.weft.v1.MissingNode\"\xd9\x01\n\x0b\x43\x61llSummary\x12\r\n\x05\x61t_ms\x18\x01 \x01(\x03\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0e\n\x06\x63\x61ller\x18\x03 \x01(\t\x12\x0e\n\x06method\x18\x04 \x01(\t\x12\x10\n\x08instance\x18\x05 \x01(\t\x12\x10\n\x08\x61ttempts\x18\x06 \x01(\r\x12#\n\x06result\x18\x07 \x01(\x0e\x32\x13.weft.v1.CallResult\x12\x0c\n\x04\x63ode\x18\x08 \x01(\t\x12\x12\n\nlatency_us\x18\t \x01(\x04\x12\r\n\x05trace\x18\n \x01(\t\x12\x13\n\x0bhttp_status\x18\x0b \x01(\r\"=\n\x13SuggestRolesRequest\x12\x11\n\twindow_ms\x18\x01 \x01(\x04\x12\x13\n\x0b\x61ll_methods\x18\x02 \x01(\x08\"X\n\x0eSuggestedRoles\x12%\n\x05roles\x18\x01 \x03(\x0b\x32\x16.weft.v1.SuggestedRole\x12\r\n\x05notes\x18\x02 \x03(\t\x12\x10\n\x08\x63omplete\x18\x03 \x01(\x08\"V\n\rSuggestedRole\x12\x1b\n\x04role\x18\x01 \x01(\x0b\x32\r.weft.v1.Role\x12\x12\n\ngranted_to\x18\x02 \x03(\t\x12\x14\n\x0clast_used_ms\x18\x03 \x01(\x03\",\n\x17ListTrialDenialsRequest\x12\x11\n\twindow_ms\x18\x01 \x01(\x04\"y\n\x0cTrialDenials\x12%\n\x07\x64\x65nials\x18\x01 \x03(\x0b\x32\x14.weft.v1.TrialDenial\x12\r\n\x05roles\x18\x02 \x03(\t\x12\x12\n\nprincipals\x18\x03 \x03(\t\x12\r\n\x05notes\x18\x04 \x03(\t\x12\x10\n\x08\x63omplete\x18\x05 \x01(\x08\"z\n\x0bTrialDenial\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\'\n\npermission\x18\x02 \x01(\x0e\x32\x13.weft.v1.Permission\x12\x10\n\x08resource\x18\x03 \x01(\t\x12\x0c\n\x04\x63\x61ll\x18\x04 \x01(\t\x12\x0f\n\x07last_ms\x18\x05 \x01(\x03*\x9b\x01\n\nEncryption\x12\x1a\n\x16\x45NCRYPTION_UNSPECIFIED\x10\x00\x12\x13\n\x0f\x45NCRYPTION_FULL\x10\x01\x12\x1f\n\x1b\x45NCRYPTION_PLAINTEXT_CALLER\x10\x02\x12!\n\x1d\x45NCRYPTION_PLAINTEXT_INSTANCE\x10\x03\x12\x18\n\x14\x45NCRYPTION_PLAINTEXT\x10\x04*\xc6\x01\n\nCallResult\x12\x1b\n\x17\x43\x41LL_RESULT_UNSPECIFIED\x10\x00\x12\x17\n\x13\x43\x41LL_RESULT_SUCCESS\x10\x01\x12\x17\n\x13\x43\x41LL_RESULT_FAILURE\x10\x02\x12\x18\n\x14\x43\x41LL_RESULT_REJECTED\x10\x03\x12\x19\n\x15\x43\x41LL_RESULT_CANCELLED\x10\x04\x12\x1c\n\x18\x43\x41LL_RESULT_CLIENT_ERROR\x10\x05\x12\x16\n\x12\x43\x41LL_RESULT_DENIED\x10\x06\x32\x9e\x02\n\x07Traffic\x12@\n\nGetTraffic\x12\x1a.weft.v1.GetTrafficRequest\x1a\x16.weft.v1.TrafficReport\x12=\n\nTapService\x12\x1a.weft.v1.TapServiceRequest\x1a\x11.weft.v1.TapBatch0\x01\x12\x45\n\x0cSuggestRoles\x12\x1c.weft.v1.SuggestRolesRequest\x1a\x17.weft.v1.SuggestedRoles\x12K\n\x10ListTrialDenials\x12 .weft.v1.ListTrialDenialsRequest\x1a\x15.weft.v1.TrialDenialsB1\n\x07weft.v1B\x0cTrafficProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15weft/v1/traffic.proto\x12\x07weft.v1\x1a\x14weft/v1/access.proto\"o\n\x11GetTrafficRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x11\n\twindow_ms\x18\x03 \x01(\r\x12\x0f\n\x07\x64\x65tails\x18\x04 \x01(\x08\x12\x12\n\nsubset_key\x18\x05 \x01(\t\"\xbf\x01\n\rTrafficReport\x12)\n\x08services\x18\x01 \x03(\x0b\x32\x17.weft.v1.ServiceTraffic\x12\x11\n\twindow_ms\x18\x02 \x01(\r\x12\r\n\x05nodes\x18\x03 \x01(\r\x12+\n\rmissing_nodes\x18\x04 \x03(\x0b\x32\x14.weft.v1.MissingNode\x12\x11\n\ttruncated\x18\x05 \x01(\x08\x12!\n\x08\x62ypasses\x18\x06 \x03(\x0b\x32\x0f.weft.v1.Bypass\"\xa4\x01\n\x06\x42ypass\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x10\n\x08workload\x18\x02 \x01(\t\x12\x0f\n\x07inbound\x18\x03 \x01(\x08\x12\x0c\n\x04peer\x18\x04 \x01(\t\x12\x0c\n\x04port\x18\x05 \x01(\r\x12\x0f\n\x07service\x18\x06 \x01(\t\x12\x13\n\x0b\x63onnections\x18\x07 \x01(\x04\x12\x0f\n\x07idle_ms\x18\x08 \x01(\x04\x12\x11\n\tpeer_name\x18\t \x01(\t\"+\n\x0bMissingNode\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\xe2\x01\n\x0cTrafficStats\x12\r\n\x05\x63\x61lls\x18\x01 \x01(\x04\x12\x10\n\x08\x66\x61ilures\x18\x02 \x01(\x04\x12\x12\n\nrejections\x18\x03 \x01(\x04\x12\x15\n\rcancellations\x18\x04 \x01(\x04\x12\x18\n\x10\x63\x61lls_per_second\x18\x05 \x01(\x01\x12\x19\n\x0csuccess_rate\x18\x06 \x01(\x01H\x00\x88\x01\x01\x12\x0e\n\x06p50_us\x18\x07 \x01(\x04\x12\x0e\n\x06p99_us\x18\x08 \x01(\x04\x12\x0f\n\x07mean_us\x18\t \x01(\x04\x12\x0f\n\x07\x64\x65nials\x18\n \x01(\x04\x42\x0f\n\r_success_rate\"\xe6\x02\n\x0eServiceTraffic\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12$\n\x05stats\x18\x03 \x01(\x0b\x32\x15.weft.v1.TrafficStats\x12\x0f\n\x07\x66\x61iling\x18\x04 \x01(\x08\x12+\n\ropen_circuits\x18\x05 \x03(\x0b\x32\x14.weft.v1.OpenCircuit\x12\'\n\x07subsets\x18\x06 \x03(\x0b\x32\x16.weft.v1.SubsetTraffic\x12+\n\tinstances\x18\x07 \x03(\x0b\x32\x18.weft.v1.InstanceTraffic\x12%\n\x06routes\x18\x08 \x03(\x0b\x32\x15.weft.v1.NamedTraffic\x12&\n\x07\x63\x61llers\x18\t \x03(\x0b\x32\x15.weft.v1.NamedTraffic\x12\x11\n\tserved_by\x18\n \x03(\t\x12\x14\n\x0cunresponsive\x18\x0b \x01(\x08\"\x8a\x01\n\x0cNamedTraffic\x12\x0c\n\x04name\x18\x01 \x01(\t\x12$\n\x05stats\x18\x02 \x01(\x0b\x32\x15.weft.v1.TrafficStats\x12\x0f\n\x07\x66\x61iling\x18\x03 \x01(\x08\x12\'\n\nencryption\x18\x04 \x01(\x0e\x32\x13.weft.v1.Encryption\x12\x0c\n\x04open\x18\x05 \x01(\r\",\n\x0bOpenCircuit\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\r\n\x05nodes\x18\x02 \x03(\t\"X\n\rSubsetTraffic\x12\x0e\n\x06subset\x18\x01 \x01(\t\x12\x11\n\tinstances\x18\x02 \x01(\r\x12$\n\x05stats\x18\x03 \x01(\x0b\x32\x15.weft.v1.TrafficStats\"\xab\x01\n\x0fInstanceTraffic\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12$\n\x05stats\x18\x03 \x01(\x0b\x32\x15.weft.v1.TrafficStats\x12\x0f\n\x07\x66\x61iling\x18\x04 \x01(\x08\x12\x12\n\nejected_by\x18\x05 \x03(\t\x12\x17\n\x0f\x65jection_reason\x18\x06 \x01(\t\x12\x17\n\x0funresponsive_ms\x18\x07 \x01(\x04\"\\\n\x11TapServiceRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x0e\n\x06method\x18\x03 \x01(\t\x12\x13\n\x0b\x65rrors_only\x18\x04 \x01(\x08\"m\n\x08TapBatch\x12#\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x14.weft.v1.CallSummary\x12\x0f\n\x07\x64ropped\x18\x02 \x01(\x04\x12+\n\rmissing_nodes\x18\x03 \x03(\x0b\x32\x14.weft.v1.MissingNode\"\xd9\x01\n\x0b\x43\x61llSummary\x12\r\n\x05\x61t_ms\x18\x01 \x01(\x03\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0e\n\x06\x63\x61ller\x18\x03 \x01(\t\x12\x0e\n\x06method\x18\x04 \x01(\t\x12\x10\n\x08instance\x18\x05 \x01(\t\x12\x10\n\x08\x61ttempts\x18\x06 \x01(\r\x12#\n\x06result\x18\x07 \x01(\x0e\x32\x13.weft.v1.CallResult\x12\x0c\n\x04\x63ode\x18\x08 \x01(\t\x12\x12\n\nlatency_us\x18\t \x01(\x04\x12\r\n\x05trace\x18\n \x01(\t\x12\x13\n\x0bhttp_status\x18\x0b \x01(\r\"=\n\x13SuggestRolesRequest\x12\x11\n\twindow_ms\x18\x01 \x01(\x04\x12\x13\n\x0b\x61ll_methods\x18\x02 \x01(\x08\"X\n\x0eSuggestedRoles\x12%\n\x05roles\x18\x01 \x03(\x0b\x32\x16.weft.v1.SuggestedRole\x12\r\n\x05notes\x18\x02 \x03(\t\x12\x10\n\x08\x63omplete\x18\x03 \x01(\x08\"V\n\rSuggestedRole\x12\x1b\n\x04role\x18\x01 \x01(\x0b\x32\r.weft.v1.Role\x12\x12\n\ngranted_to\x18\x02 \x03(\t\x12\x14\n\x0clast_used_ms\x18\x03 \x01(\x03\",\n\x17ListTrialDenialsRequest\x12\x11\n\twindow_ms\x18\x01 \x01(\x04\"y\n\x0cTrialDenials\x12%\n\x07\x64\x65nials\x18\x01 \x03(\x0b\x32\x14.weft.v1.TrialDenial\x12\r\n\x05roles\x18\x02 \x03(\t\x12\x12\n\nprincipals\x18\x03 \x03(\t\x12\r\n\x05notes\x18\x04 \x03(\t\x12\x10\n\x08\x63omplete\x18\x05 \x01(\x08\"z\n\x0bTrialDenial\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\'\n\npermission\x18\x02 \x01(\x0e\x32\x13.weft.v1.Permission\x12\x10\n\x08resource\x18\x03 \x01(\t\x12\x0c\n\x04\x63\x61ll\x18\x04 \x01(\t\x12\x0f\n\x07last_ms\x18\x05 \x01(\x03*\x9b\x01\n\nEncryption\x12\x1a\n\x16\x45NCRYPTION_UNSPECIFIED\x10\x00\x12\x13\n\x0f\x45NCRYPTION_FULL\x10\x01\x12\x1f\n\x1b\x45NCRYPTION_PLAINTEXT_CALLER\x10\x02\x12!\n\x1d\x45NCRYPTION_PLAINTEXT_INSTANCE\x10\x03\x12\x18\n\x14\x45NCRYPTION_PLAINTEXT\x10\x04*\xc6\x01\n\nCallResult\x12\x1b\n\x17\x43\x41LL_RESULT_UNSPECIFIED\x10\x00\x12\x17\n\x13\x43\x41LL_RESULT_SUCCESS\x10\x01\x12\x17\n\x13\x43\x41LL_RESULT_FAILURE\x10\x02\x12\x18\n\x14\x43\x41LL_RESULT_REJECTED\x10\x03\x12\x19\n\x15\x43\x41LL_RESULT_CANCELLED\x10\x04\x12\x1c\n\x18\x43\x41LL_RESULT_CLIENT_ERROR\x10\x05\x12\x16\n\x12\x43\x41LL_RESULT_DENIED\x10\x06\x32\x9e\x02\n\x07Traffic\x12@\n\nGetTraffic\x12\x1a.weft.v1.GetTrafficRequest\x1a\x16.weft.v1.TrafficReport\x12=\n\nTapService\x12\x1a.weft.v1.TapServiceRequest\x1a\x11.weft.v1.TapBatch0\x01\x12\x45\n\x0cSuggestRoles\x12\x1c.weft.v1.SuggestRolesRequest\x1a\x17.weft.v1.SuggestedRoles\x12K\n\x10ListTrialDenials\x12 .weft.v1.ListTrialDenialsRequest\x1a\x15.weft.v1.TrialDenialsB1\n\x07weft.v1B\x0cTrafficProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,10 +33,10 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'weft.v1.traffic_pb2', _glob
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007weft.v1B\014TrafficProtoP\001Z\026weft.local/weft/weftv1'
-  _globals['_ENCRYPTION']._serialized_start=2529
-  _globals['_ENCRYPTION']._serialized_end=2684
-  _globals['_CALLRESULT']._serialized_start=2687
-  _globals['_CALLRESULT']._serialized_end=2885
+  _globals['_ENCRYPTION']._serialized_start=2576
+  _globals['_ENCRYPTION']._serialized_end=2731
+  _globals['_CALLRESULT']._serialized_start=2734
+  _globals['_CALLRESULT']._serialized_end=2932
   _globals['_GETTRAFFICREQUEST']._serialized_start=56
   _globals['_GETTRAFFICREQUEST']._serialized_end=167
   _globals['_TRAFFICREPORT']._serialized_start=170
@@ -48,33 +48,33 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TRAFFICSTATS']._serialized_start=576
   _globals['_TRAFFICSTATS']._serialized_end=802
   _globals['_SERVICETRAFFIC']._serialized_start=805
-  _globals['_SERVICETRAFFIC']._serialized_end=1141
-  _globals['_NAMEDTRAFFIC']._serialized_start=1144
-  _globals['_NAMEDTRAFFIC']._serialized_end=1282
-  _globals['_OPENCIRCUIT']._serialized_start=1284
-  _globals['_OPENCIRCUIT']._serialized_end=1328
-  _globals['_SUBSETTRAFFIC']._serialized_start=1330
-  _globals['_SUBSETTRAFFIC']._serialized_end=1418
-  _globals['_INSTANCETRAFFIC']._serialized_start=1421
-  _globals['_INSTANCETRAFFIC']._serialized_end=1567
-  _globals['_TAPSERVICEREQUEST']._serialized_start=1569
-  _globals['_TAPSERVICEREQUEST']._serialized_end=1661
-  _globals['_TAPBATCH']._serialized_start=1663
-  _globals['_TAPBATCH']._serialized_end=1772
-  _globals['_CALLSUMMARY']._serialized_start=1775
-  _globals['_CALLSUMMARY']._serialized_end=1992
-  _globals['_SUGGESTROLESREQUEST']._serialized_start=1994
-  _globals['_SUGGESTROLESREQUEST']._serialized_end=2055
-  _globals['_SUGGESTEDROLES']._serialized_start=2057
-  _globals['_SUGGESTEDROLES']._serialized_end=2145
-  _globals['_SUGGESTEDROLE']._serialized_start=2147
-  _globals['_SUGGESTEDROLE']._serialized_end=2233
-  _globals['_LISTTRIALDENIALSREQUEST']._serialized_start=2235
-  _globals['_LISTTRIALDENIALSREQUEST']._serialized_end=2279
-  _globals['_TRIALDENIALS']._serialized_start=2281
-  _globals['_TRIALDENIALS']._serialized_end=2402
-  _globals['_TRIALDENIAL']._serialized_start=2404
-  _globals['_TRIALDENIAL']._serialized_end=2526
-  _globals['_TRAFFIC']._serialized_start=2888
-  _globals['_TRAFFIC']._serialized_end=3174
+  _globals['_SERVICETRAFFIC']._serialized_end=1163
+  _globals['_NAMEDTRAFFIC']._serialized_start=1166
+  _globals['_NAMEDTRAFFIC']._serialized_end=1304
+  _globals['_OPENCIRCUIT']._serialized_start=1306
+  _globals['_OPENCIRCUIT']._serialized_end=1350
+  _globals['_SUBSETTRAFFIC']._serialized_start=1352
+  _globals['_SUBSETTRAFFIC']._serialized_end=1440
+  _globals['_INSTANCETRAFFIC']._serialized_start=1443
+  _globals['_INSTANCETRAFFIC']._serialized_end=1614
+  _globals['_TAPSERVICEREQUEST']._serialized_start=1616
+  _globals['_TAPSERVICEREQUEST']._serialized_end=1708
+  _globals['_TAPBATCH']._serialized_start=1710
+  _globals['_TAPBATCH']._serialized_end=1819
+  _globals['_CALLSUMMARY']._serialized_start=1822
+  _globals['_CALLSUMMARY']._serialized_end=2039
+  _globals['_SUGGESTROLESREQUEST']._serialized_start=2041
+  _globals['_SUGGESTROLESREQUEST']._serialized_end=2102
+  _globals['_SUGGESTEDROLES']._serialized_start=2104
+  _globals['_SUGGESTEDROLES']._serialized_end=2192
+  _globals['_SUGGESTEDROLE']._serialized_start=2194
+  _globals['_SUGGESTEDROLE']._serialized_end=2280
+  _globals['_LISTTRIALDENIALSREQUEST']._serialized_start=2282
+  _globals['_LISTTRIALDENIALSREQUEST']._serialized_end=2326
+  _globals['_TRIALDENIALS']._serialized_start=2328
+  _globals['_TRIALDENIALS']._serialized_end=2449
+  _globals['_TRIALDENIAL']._serialized_start=2451
+  _globals['_TRIALDENIAL']._serialized_end=2573
+  _globals['_TRAFFIC']._serialized_start=2935
+  _globals['_TRAFFIC']._serialized_end=3221
 # @@protoc_insertion_point(module_scope)

@@ -318,10 +318,13 @@ class ServiceTraffic(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     CALLERS_FIELD_NUMBER: _builtins.int
     SERVED_BY_FIELD_NUMBER: _builtins.int
+    UNRESPONSIVE_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     service: _builtins.str
     failing: _builtins.bool
     """Whether at least 5 calls, and at least 5% of all, failed."""
+    unresponsive: _builtins.bool
+    """Whether an instance is unresponsive, and no other has responded in the last 10 s."""
     @_builtins.property
     def stats(self) -> Global___TrafficStats:
         """Calls as their clients saw them: a retried call counts once."""
@@ -364,10 +367,11 @@ class ServiceTraffic(_message.Message):
         routes: _abc.Iterable[Global___NamedTraffic] | None = ...,
         callers: _abc.Iterable[Global___NamedTraffic] | None = ...,
         served_by: _abc.Iterable[_builtins.str] | None = ...,
+        unresponsive: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["stats", b"stats"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["callers", b"callers", "failing", b"failing", "instances", b"instances", "namespace", b"namespace", "open_circuits", b"open_circuits", "routes", b"routes", "served_by", b"served_by", "service", b"service", "stats", b"stats", "subsets", b"subsets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["callers", b"callers", "failing", b"failing", "instances", b"instances", "namespace", b"namespace", "open_circuits", b"open_circuits", "routes", b"routes", "served_by", b"served_by", "service", b"service", "stats", b"stats", "subsets", b"subsets", "unresponsive", b"unresponsive"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -475,12 +479,17 @@ class InstanceTraffic(_message.Message):
     FAILING_FIELD_NUMBER: _builtins.int
     EJECTED_BY_FIELD_NUMBER: _builtins.int
     EJECTION_REASON_FIELD_NUMBER: _builtins.int
+    UNRESPONSIVE_MS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     failing: _builtins.bool
     """Whether at least 5 attempts, and at least 5% of all, failed, unless a failing route explains that."""
     ejection_reason: _builtins.str
     """Why one of those nodes ejected it."""
+    unresponsive_ms: _builtins.int
+    """For how long calls have waited without any response, in milliseconds. 0 unless at least 3 calls are unanswered, and that
+    time is at least 10 s and twice the instance's last latency.
+    """
     @_builtins.property
     def stats(self) -> Global___TrafficStats:
         """Attempts at this instance, including retries."""
@@ -498,10 +507,11 @@ class InstanceTraffic(_message.Message):
         failing: _builtins.bool = ...,
         ejected_by: _abc.Iterable[_builtins.str] | None = ...,
         ejection_reason: _builtins.str = ...,
+        unresponsive_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["stats", b"stats"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "ejected_by", b"ejected_by", "ejection_reason", b"ejection_reason", "failing", b"failing", "id", b"id", "stats", b"stats"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "ejected_by", b"ejected_by", "ejection_reason", b"ejection_reason", "failing", b"failing", "id", b"id", "stats", b"stats", "unresponsive_ms", b"unresponsive_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

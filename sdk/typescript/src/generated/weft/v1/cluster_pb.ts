@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/cluster.proto.
  */
 export const file_weft_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QijwYKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxIQCgh3YXJuaW5ncxgqIAMoCRIdChVzaGFyZHNfem9uZV9kZXBlbmRlbnQYKyABKA0SFwoObGFzdF9iYWNrdXBfbXMYygIgASgDEhQKC2F1ZGl0X3RvcGljGMsCIAEoCRInCgdtaXJyb3JzGNQCIAMoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEicKCndyaXRlX21vZGUY1QIgASgOMhIud2VmdC52MS5Xcml0ZU1vZGUSKwoIcmVkaXJlY3QY1gIgASgLMhgud2VmdC52MS5DbHVzdGVyUmVkaXJlY3QihQEKD0NsdXN0ZXJSZWRpcmVjdBISCgpjbHVzdGVyX2lkGAEgASgGEhgKEGNsaWVudF9hZGRyZXNzZXMYAiADKAkSMAoNa2Fma2FfYnJva2VycxgDIAMoCzIZLndlZnQudjEuUmVkaXJlY3RlZEJyb2tlchISCgppc19wbGFubmVkGAQgASgIIi8KEFJlZGlyZWN0ZWRCcm9rZXISCgoCaWQYASABKA0SDwoHYWRkcmVzcxgCIAEoCSIkChRDaGVja05vZGVTdG9wUmVxdWVzdBIMCgRub2RlGAEgASgJIkwKFUNoZWNrTm9kZVN0b3BSZXNwb25zZRIMCgRzYWZlGAEgASgIEg8KB3JlYXNvbnMYAiADKAkSFAoMaXNfdGVtcG9yYXJ5GAMgASgIIjsKEVN0YXJ0U2NydWJSZXF1ZXN0EgwKBG5vZGUYASABKAkSGAoQYnl0ZXNfcGVyX3NlY29uZBgCIAEoBCI3ChJTdGFydFNjcnViUmVzcG9uc2USIQoFbm9kZXMYASADKAsyEi53ZWZ0LnYxLk5vZGVTY3J1YiIhChFMaXN0U2NydWJzUmVxdWVzdBIMCgRub2RlGAEgASgJIjcKEkxpc3RTY3J1YnNSZXNwb25zZRIhCgVub2RlcxgBIAMoCzISLndlZnQudjEuTm9kZVNjcnViIo8BCglOb2RlU2NydWISDAoEbm9kZRgBIAEoCRINCgVlcnJvchgCIAEoCRIlCglyZXF1ZXN0ZWQYAyABKAsyEi53ZWZ0LnYxLlNjcnViUGFzcxIkCghwZXJpb2RpYxgEIAEoCzISLndlZnQudjEuU2NydWJQYXNzEhgKEGRhbWFnZWRfc2VnbWVudHMYBSABKA0iqAEKCVNjcnViUGFzcxISCgpzdGFydGVkX21zGAEgASgDEhMKC2ZpbmlzaGVkX21zGAIgASgDEhgKEGJ5dGVzX3Blcl9zZWNvbmQYAyABKAQSEgoKYnl0ZXNfZG9uZRgEIAEoBBITCgtieXRlc190b3RhbBgFIAEoBBIVCg1kYW1hZ2VkX2ZpbGVzGAYgASgNEhgKEHVudmVyaWZpZWRfZmlsZXMYByABKA0iowMKDE1pcnJvclN0YXR1cxIMCgRuYW1lGAEgASgJEg4KBnNvdXJjZRgCIAEoCRIjCgVwaGFzZRgDIAEoDjIULndlZnQudjEuTWlycm9yUGhhc2USDwoHcnVubmluZxgEIAEoCBIOCgZsYWdfbXMYBSABKAQSDwoHcHJvYmxlbRgGIAEoCRISCgppc19zdG9wcGVkGAcgASgIEhMKC3JlcG9ydGVkX21zGAggASgDEg4KBmN1dF9tcxgJIAEoAxItCgpjaGVja3BvaW50GAogASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50Eg0KBWVwb2NoGAsgASgEEg4KBmhvbGRlchgMIAEoBhIrCglwcm9tb3Rpb24YDSABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbhIjCgVyb3VuZBgOIAEoCzIULndlZnQudjEuTWlycm9yUm91bmQSIAoEZ2FwcxgPIAMoCzISLndlZnQudjEuTWlycm9yR2FwEiMKBWZlbmNlGBAgASgOMhQud2VmdC52MS5NaXJyb3JGZW5jZSLAAQoLTWlycm9yUm91bmQSDgoGbnVtYmVyGAEgASgEEg4KBmN1dF9tcxgCIAEoAxI1ChJwYXJ0aWFsX2NoZWNrcG9pbnQYAyABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQSFgoOdG9waWNzX2N1cnJlbnQYBCABKA0SFgoOdG9waWNzX21pc3NpbmcYBSABKA0SKgoGdG9waWNzGAYgAygLMhoud2VmdC52MS5NaXJyb3JUb3BpY1N0YXR1cyJsChFNaXJyb3JUb3BpY1N0YXR1cxINCgV0b3BpYxgBIAEoCRIoCgVzdGF0ZRgCIAEoDjIZLndlZnQudjEuTWlycm9yVG9waWNTdGF0ZRIOCgZkZXRhaWwYAyABKAkSDgoGY3V0X21zGAQgASgDImkKCU1pcnJvckdhcBINCgV0b3BpYxgBIAEoCRIRCglwYXJ0aXRpb24YAiABKA0SFAoMc3RhcnRfb2Zmc2V0GAMgASgEEhIKCmVuZF9vZmZzZXQYBCABKAQSEAoIZm91bmRfbXMYBSABKAMiPAoQTWlycm9yQ2hlY2twb2ludBIUCgxmaXJzdF9vZmZzZXQYASABKAQSEgoKZW5kX29mZnNldBgCIAEoBCKzAQoRUGxhY2VtZW50U2V0dGluZ3MSGAoLcmVwbGljYXRpb24YASABKA1IAIgBARIiChVtb3ZlX2J5dGVzX3Blcl9zZWNvbmQYAiABKARIAYgBARIfChJtb3Zlc19wZXJfbm9kZV9tYXgYAyABKA1IAogBAUIOCgxfcmVwbGljYXRpb25CGAoWX21vdmVfYnl0ZXNfcGVyX3NlY29uZEIVChNfbW92ZXNfcGVyX25vZGVfbWF4ImoKDE1vdmVQcm9ncmVzcxIOCgZhY3RpdmUYASABKA0SDwoHd2FpdGluZxgCIAEoDRIPCgdibG9ja2VkGAMgASgNEhIKCmJ5dGVzX2xlZnQYBCABKAQSFAoMc2Vjb25kc19sZWZ0GAUgASgEIkcKEk1vdmVSZXBsaWNhUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIRCglmcm9tX25vZGUYAiABKAkSDwoHdG9fbm9kZRgDIAEoCSIVChNNb3ZlUmVwbGljYVJlc3BvbnNlIjwKDFJlYWNoZWRMaW1pdBINCgVsaW1pdBgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDQoFbm9kZXMYAyADKAkiEwoRTGlzdFNoYXJkc1JlcXVlc3QiNAoSTGlzdFNoYXJkc1Jlc3BvbnNlEh4KBnNoYXJkcxgBIAMoCzIOLndlZnQudjEuU2hhcmQiogEKBVNoYXJkEg0KBXNoYXJkGAEgASgNEg0KBW93bmVyGAIgASgJEg0KBWVwb2NoGAMgASgEEhAKCHJlcGxpY2FzGAQgAygJEg4KBm1vdmluZxgFIAMoCRIRCglwcmVmZXJyZWQYBiABKAkSDQoFYnl0ZXMYByABKAQSGAoQYnl0ZXNfcGVyX3NlY29uZBgIIAEoBBIOCgZwaW5uZWQYCSADKAkiMwoUVHJhbnNmZXJTaGFyZFJlcXVlc3QSDQoFc2hhcmQYASABKA0SDAoEbm9kZRgCIAEoCSImChVUcmFuc2ZlclNoYXJkUmVzcG9uc2USDQoFZXBvY2gYASABKAQiQQoQRHJhaW5Ob2RlUmVxdWVzdBIMCgRub2RlGAEgASgJEgwKBHVuZG8YAiABKAgSEQoJc3VjY2Vzc29yGAMgASgJIiUKEURyYWluTm9kZVJlc3BvbnNlEhAKCHdhcm5pbmdzGAEgAygJIhIKEFJlYmFsYW5jZVJlcXVlc3QiKgoRUmViYWxhbmNlUmVzcG9uc2USFQoNbGVhZGVyc19tb3ZlZBgBIAEoDSIYChZGaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0IjAKF0ZpbmFsaXplVXBncmFkZVJlc3BvbnNlEhUKDWZlYXR1cmVfbGV2ZWwYASABKA0iIQoRUmVtb3ZlTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCSIUChJSZW1vdmVOb2RlUmVzcG9uc2UiVQoTV2F0Y2hNZW1iZXJzUmVxdWVzdBIUCgxoZWFydGJlYXRfbXMYASABKA0SKAoLb25fcmVkaXJlY3QYAiABKA4yEy53ZWZ0LnYxLk9uUmVkaXJlY3QiYQoUV2F0Y2hNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyEhEKCWhlYXJ0YmVhdBgCIAEoCBIUCgxoZWFydGJlYXRfbXMYAyABKA0iSgoUTGlzdERlY2lzaW9uc1JlcXVlc3QSDQoFYWJvdXQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhAKCHNpbmNlX21zGAMgASgDIloKFUxpc3REZWNpc2lvbnNSZXNwb25zZRILCgNub3cYASADKAkSJAoJZGVjaXNpb25zGAIgAygLMhEud2VmdC52MS5EZWNpc2lvbhIOCgZzaWxlbnQYAyADKAkilgEKCERlY2lzaW9uEg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDAoEdGV4dBgDIAEoCRIOCgZzaGFyZHMYBCADKA0SEAoIcmVnaXN0cnkYBSABKAgSDQoFZXBvY2gYBiABKAQSDwoHc2VydmljZRgHIAEoCRIOCgZtZXRob2QYCCABKAkSDQoFdHJhY2UYCSABKAkiEwoRR2V0VmVyc2lvblJlcXVlc3QiUwoHVmVyc2lvbhIPCgd2ZXJzaW9uGAEgASgJEhUKDWZlYXR1cmVfbGV2ZWwYAiABKA0SDAoEbm9kZRgDIAEoCRISCgpjbHVzdGVyX2lkGAQgASgGKosBCgtNZW1iZXJTdGF0ZRIcChhNRU1CRVJfU1RBVEVfVU5TUEVDSUZJRUQQABIWChJNRU1CRVJfU1RBVEVfQUxJVkUQARIYChRNRU1CRVJfU1RBVEVfU1VTUEVDVBACEhUKEU1FTUJFUl9TVEFURV9ET1dOEAMSFQoRTUVNQkVSX1NUQVRFX0xFRlQQBCpxCglXcml0ZU1vZGUSGgoWV1JJVEVfTU9ERV9VTlNQRUNJRklFRBAAEhcKE1dSSVRFX01PREVfRFJBSU5JTkcQARIYChRXUklURV9NT0RFX1JFQURfT05MWRACEhUKEVdSSVRFX01PREVfU0VBTEVEEAMq1wEKEE1pcnJvclRvcGljU3RhdGUSIgoeTUlSUk9SX1RPUElDX1NUQVRFX1VOU1BFQ0lGSUVEEAASHgoaTUlSUk9SX1RPUElDX1NUQVRFX0ZBSUxJTkcQARIfChtNSVJST1JfVE9QSUNfU1RBVEVfUkVUUllJTkcQAhIeChpNSVJST1JfVE9QSUNfU1RBVEVfV0FJVElORxADEh4KGk1JUlJPUl9UT1BJQ19TVEFURV9DT1BZSU5HEAQSHgoaTUlSUk9SX1RPUElDX1NUQVRFX0RFTEVURUQQBSpcCgtNaXJyb3JGZW5jZRIcChhNSVJST1JfRkVOQ0VfVU5TUEVDSUZJRUQQABIYChRNSVJST1JfRkVOQ0VfUEVORElORxABEhUKEU1JUlJPUl9GRU5DRV9ET05FEAIqmgEKC01pcnJvclBoYXNlEhwKGE1JUlJPUl9QSEFTRV9VTlNQRUNJRklFRBAAEhoKFk1JUlJPUl9QSEFTRV9GT0xMT1dJTkcQARIaChZNSVJST1JfUEhBU0VfU1dJVENISU5HEAISGgoWTUlSUk9SX1BIQVNFX1BST01PVElORxADEhkKFU1JUlJPUl9QSEFTRV9QUk9NT1RFRBAEKrMBCg9NaXJyb3JQcm9tb3Rpb24SIAocTUlSUk9SX1BST01PVElPTl9VTlNQRUNJRklFRBAAEhwKGE1JUlJPUl9QUk9NT1RJT05fUExBTk5FRBABEh0KGU1JUlJPUl9QUk9NT1RJT05fTEFTVF9DVVQQAhIfChtNSVJST1JfUFJPTU9USU9OX0FMTF9FVkVOVFMQAxIgChxNSVJST1JfUFJPTU9USU9OX1BBUlRJQUxfQ1VUEAQqVwoKT25SZWRpcmVjdBIbChdPTl9SRURJUkVDVF9VTlNQRUNJRklFRBAAEhYKEk9OX1JFRElSRUNUX0ZPTExPVxABEhQKEE9OX1JFRElSRUNUX1NUQVkQAjKgCQoHQ2x1c3RlchJICgtMaXN0TWVtYmVycxIbLndlZnQudjEuTGlzdE1lbWJlcnNSZXF1ZXN0Ghwud2VmdC52MS5MaXN0TWVtYmVyc1Jlc3BvbnNlEj4KCUdldFN0YXR1cxIZLndlZnQudjEuR2V0U3RhdHVzUmVxdWVzdBoWLndlZnQudjEuQ2x1c3RlclN0YXR1cxJOCg1DaGVja05vZGVTdG9wEh0ud2VmdC52MS5DaGVja05vZGVTdG9wUmVxdWVzdBoeLndlZnQudjEuQ2hlY2tOb2RlU3RvcFJlc3BvbnNlEkUKCkxpc3RTaGFyZHMSGi53ZWZ0LnYxLkxpc3RTaGFyZHNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2hhcmRzUmVzcG9uc2USTgoNVHJhbnNmZXJTaGFyZBIdLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlcXVlc3QaHi53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXNwb25zZRJICgtNb3ZlUmVwbGljYRIbLndlZnQudjEuTW92ZVJlcGxpY2FSZXF1ZXN0Ghwud2VmdC52MS5Nb3ZlUmVwbGljYVJlc3BvbnNlEkwKEkNvbmZpZ3VyZVBsYWNlbWVudBIaLndlZnQudjEuUGxhY2VtZW50U2V0dGluZ3MaGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzEkIKCURyYWluTm9kZRIZLndlZnQudjEuRHJhaW5Ob2RlUmVxdWVzdBoaLndlZnQudjEuRHJhaW5Ob2RlUmVzcG9uc2USRQoKUmVtb3ZlTm9kZRIaLndlZnQudjEuUmVtb3ZlTm9kZVJlcXVlc3QaGy53ZWZ0LnYxLlJlbW92ZU5vZGVSZXNwb25zZRJCCglSZWJhbGFuY2USGS53ZWZ0LnYxLlJlYmFsYW5jZVJlcXVlc3QaGi53ZWZ0LnYxLlJlYmFsYW5jZVJlc3BvbnNlEkUKClN0YXJ0U2NydWISGi53ZWZ0LnYxLlN0YXJ0U2NydWJSZXF1ZXN0Ghsud2VmdC52MS5TdGFydFNjcnViUmVzcG9uc2USRQoKTGlzdFNjcnVicxIaLndlZnQudjEuTGlzdFNjcnVic1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RTY3J1YnNSZXNwb25zZRJUCg9GaW5hbGl6ZVVwZ3JhZGUSHy53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlcXVlc3QaIC53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlc3BvbnNlEk0KDFdhdGNoTWVtYmVycxIcLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVxdWVzdBodLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVzcG9uc2UwARJOCg1MaXN0RGVjaXNpb25zEh0ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVxdWVzdBoeLndlZnQudjEuTGlzdERlY2lzaW9uc1Jlc3BvbnNlEjoKCkdldFZlcnNpb24SGi53ZWZ0LnYxLkdldFZlcnNpb25SZXF1ZXN0GhAud2VmdC52MS5WZXJzaW9uQjEKB3dlZnQudjFCDENsdXN0ZXJQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
+  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QijwYKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxIQCgh3YXJuaW5ncxgqIAMoCRIdChVzaGFyZHNfem9uZV9kZXBlbmRlbnQYKyABKA0SFwoObGFzdF9iYWNrdXBfbXMYygIgASgDEhQKC2F1ZGl0X3RvcGljGMsCIAEoCRInCgdtaXJyb3JzGNQCIAMoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEicKCndyaXRlX21vZGUY1QIgASgOMhIud2VmdC52MS5Xcml0ZU1vZGUSKwoIcmVkaXJlY3QY1gIgASgLMhgud2VmdC52MS5DbHVzdGVyUmVkaXJlY3QihQEKD0NsdXN0ZXJSZWRpcmVjdBISCgpjbHVzdGVyX2lkGAEgASgGEhgKEGNsaWVudF9hZGRyZXNzZXMYAiADKAkSMAoNa2Fma2FfYnJva2VycxgDIAMoCzIZLndlZnQudjEuUmVkaXJlY3RlZEJyb2tlchISCgppc19wbGFubmVkGAQgASgIIi8KEFJlZGlyZWN0ZWRCcm9rZXISCgoCaWQYASABKA0SDwoHYWRkcmVzcxgCIAEoCSIkChRDaGVja05vZGVTdG9wUmVxdWVzdBIMCgRub2RlGAEgASgJIkwKFUNoZWNrTm9kZVN0b3BSZXNwb25zZRIMCgRzYWZlGAEgASgIEg8KB3JlYXNvbnMYAiADKAkSFAoMaXNfdGVtcG9yYXJ5GAMgASgIIjsKEVN0YXJ0U2NydWJSZXF1ZXN0EgwKBG5vZGUYASABKAkSGAoQYnl0ZXNfcGVyX3NlY29uZBgCIAEoBCI3ChJTdGFydFNjcnViUmVzcG9uc2USIQoFbm9kZXMYASADKAsyEi53ZWZ0LnYxLk5vZGVTY3J1YiIhChFMaXN0U2NydWJzUmVxdWVzdBIMCgRub2RlGAEgASgJIjcKEkxpc3RTY3J1YnNSZXNwb25zZRIhCgVub2RlcxgBIAMoCzISLndlZnQudjEuTm9kZVNjcnViIo8BCglOb2RlU2NydWISDAoEbm9kZRgBIAEoCRINCgVlcnJvchgCIAEoCRIlCglyZXF1ZXN0ZWQYAyABKAsyEi53ZWZ0LnYxLlNjcnViUGFzcxIkCghwZXJpb2RpYxgEIAEoCzISLndlZnQudjEuU2NydWJQYXNzEhgKEGRhbWFnZWRfc2VnbWVudHMYBSABKA0iqAEKCVNjcnViUGFzcxISCgpzdGFydGVkX21zGAEgASgDEhMKC2ZpbmlzaGVkX21zGAIgASgDEhgKEGJ5dGVzX3Blcl9zZWNvbmQYAyABKAQSEgoKYnl0ZXNfZG9uZRgEIAEoBBITCgtieXRlc190b3RhbBgFIAEoBBIVCg1kYW1hZ2VkX2ZpbGVzGAYgASgNEhgKEHVudmVyaWZpZWRfZmlsZXMYByABKA0i0AMKDE1pcnJvclN0YXR1cxIMCgRuYW1lGAEgASgJEg4KBnNvdXJjZRgCIAEoCRIjCgVwaGFzZRgDIAEoDjIULndlZnQudjEuTWlycm9yUGhhc2USDwoHcnVubmluZxgEIAEoCBIOCgZsYWdfbXMYBSABKAQSDwoHcHJvYmxlbRgGIAEoCRISCgppc19zdG9wcGVkGAcgASgIEhMKC3JlcG9ydGVkX21zGAggASgDEg4KBmN1dF9tcxgJIAEoAxItCgpjaGVja3BvaW50GAogASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50Eg0KBWVwb2NoGAsgASgEEg4KBmhvbGRlchgMIAEoBhIrCglwcm9tb3Rpb24YDSABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbhIjCgVyb3VuZBgOIAEoCzIULndlZnQudjEuTWlycm9yUm91bmQSIAoEZ2FwcxgPIAMoCzISLndlZnQudjEuTWlycm9yR2FwEiMKBWZlbmNlGBAgASgOMhQud2VmdC52MS5NaXJyb3JGZW5jZRIrCglzZWxlY3Rpb24YESABKAsyGC53ZWZ0LnYxLk1pcnJvclNlbGVjdGlvbiI6Cg9NaXJyb3JTZWxlY3Rpb24SDgoGdG9waWNzGAEgAygJEhcKD2V4Y2x1ZGVkX3RvcGljcxgCIAMoCSLAAQoLTWlycm9yUm91bmQSDgoGbnVtYmVyGAEgASgEEg4KBmN1dF9tcxgCIAEoAxI1ChJwYXJ0aWFsX2NoZWNrcG9pbnQYAyABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQSFgoOdG9waWNzX2N1cnJlbnQYBCABKA0SFgoOdG9waWNzX21pc3NpbmcYBSABKA0SKgoGdG9waWNzGAYgAygLMhoud2VmdC52MS5NaXJyb3JUb3BpY1N0YXR1cyJsChFNaXJyb3JUb3BpY1N0YXR1cxINCgV0b3BpYxgBIAEoCRIoCgVzdGF0ZRgCIAEoDjIZLndlZnQudjEuTWlycm9yVG9waWNTdGF0ZRIOCgZkZXRhaWwYAyABKAkSDgoGY3V0X21zGAQgASgDImkKCU1pcnJvckdhcBINCgV0b3BpYxgBIAEoCRIRCglwYXJ0aXRpb24YAiABKA0SFAoMc3RhcnRfb2Zmc2V0GAMgASgEEhIKCmVuZF9vZmZzZXQYBCABKAQSEAoIZm91bmRfbXMYBSABKAMiPAoQTWlycm9yQ2hlY2twb2ludBIUCgxmaXJzdF9vZmZzZXQYASABKAQSEgoKZW5kX29mZnNldBgCIAEoBCKzAQoRUGxhY2VtZW50U2V0dGluZ3MSGAoLcmVwbGljYXRpb24YASABKA1IAIgBARIiChVtb3ZlX2J5dGVzX3Blcl9zZWNvbmQYAiABKARIAYgBARIfChJtb3Zlc19wZXJfbm9kZV9tYXgYAyABKA1IAogBAUIOCgxfcmVwbGljYXRpb25CGAoWX21vdmVfYnl0ZXNfcGVyX3NlY29uZEIVChNfbW92ZXNfcGVyX25vZGVfbWF4ImoKDE1vdmVQcm9ncmVzcxIOCgZhY3RpdmUYASABKA0SDwoHd2FpdGluZxgCIAEoDRIPCgdibG9ja2VkGAMgASgNEhIKCmJ5dGVzX2xlZnQYBCABKAQSFAoMc2Vjb25kc19sZWZ0GAUgASgEIkcKEk1vdmVSZXBsaWNhUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIRCglmcm9tX25vZGUYAiABKAkSDwoHdG9fbm9kZRgDIAEoCSIVChNNb3ZlUmVwbGljYVJlc3BvbnNlIjwKDFJlYWNoZWRMaW1pdBINCgVsaW1pdBgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDQoFbm9kZXMYAyADKAkiEwoRTGlzdFNoYXJkc1JlcXVlc3QiNAoSTGlzdFNoYXJkc1Jlc3BvbnNlEh4KBnNoYXJkcxgBIAMoCzIOLndlZnQudjEuU2hhcmQiogEKBVNoYXJkEg0KBXNoYXJkGAEgASgNEg0KBW93bmVyGAIgASgJEg0KBWVwb2NoGAMgASgEEhAKCHJlcGxpY2FzGAQgAygJEg4KBm1vdmluZxgFIAMoCRIRCglwcmVmZXJyZWQYBiABKAkSDQoFYnl0ZXMYByABKAQSGAoQYnl0ZXNfcGVyX3NlY29uZBgIIAEoBBIOCgZwaW5uZWQYCSADKAkiMwoUVHJhbnNmZXJTaGFyZFJlcXVlc3QSDQoFc2hhcmQYASABKA0SDAoEbm9kZRgCIAEoCSImChVUcmFuc2ZlclNoYXJkUmVzcG9uc2USDQoFZXBvY2gYASABKAQiQQoQRHJhaW5Ob2RlUmVxdWVzdBIMCgRub2RlGAEgASgJEgwKBHVuZG8YAiABKAgSEQoJc3VjY2Vzc29yGAMgASgJIiUKEURyYWluTm9kZVJlc3BvbnNlEhAKCHdhcm5pbmdzGAEgAygJIhIKEFJlYmFsYW5jZVJlcXVlc3QiKgoRUmViYWxhbmNlUmVzcG9uc2USFQoNbGVhZGVyc19tb3ZlZBgBIAEoDSIYChZGaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0IjAKF0ZpbmFsaXplVXBncmFkZVJlc3BvbnNlEhUKDWZlYXR1cmVfbGV2ZWwYASABKA0iIQoRUmVtb3ZlTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCSIUChJSZW1vdmVOb2RlUmVzcG9uc2UiVQoTV2F0Y2hNZW1iZXJzUmVxdWVzdBIUCgxoZWFydGJlYXRfbXMYASABKA0SKAoLb25fcmVkaXJlY3QYAiABKA4yEy53ZWZ0LnYxLk9uUmVkaXJlY3QiYQoUV2F0Y2hNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyEhEKCWhlYXJ0YmVhdBgCIAEoCBIUCgxoZWFydGJlYXRfbXMYAyABKA0iSgoUTGlzdERlY2lzaW9uc1JlcXVlc3QSDQoFYWJvdXQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhAKCHNpbmNlX21zGAMgASgDIloKFUxpc3REZWNpc2lvbnNSZXNwb25zZRILCgNub3cYASADKAkSJAoJZGVjaXNpb25zGAIgAygLMhEud2VmdC52MS5EZWNpc2lvbhIOCgZzaWxlbnQYAyADKAkilgEKCERlY2lzaW9uEg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDAoEdGV4dBgDIAEoCRIOCgZzaGFyZHMYBCADKA0SEAoIcmVnaXN0cnkYBSABKAgSDQoFZXBvY2gYBiABKAQSDwoHc2VydmljZRgHIAEoCRIOCgZtZXRob2QYCCABKAkSDQoFdHJhY2UYCSABKAkiEwoRR2V0VmVyc2lvblJlcXVlc3QiUwoHVmVyc2lvbhIPCgd2ZXJzaW9uGAEgASgJEhUKDWZlYXR1cmVfbGV2ZWwYAiABKA0SDAoEbm9kZRgDIAEoCRISCgpjbHVzdGVyX2lkGAQgASgGKosBCgtNZW1iZXJTdGF0ZRIcChhNRU1CRVJfU1RBVEVfVU5TUEVDSUZJRUQQABIWChJNRU1CRVJfU1RBVEVfQUxJVkUQARIYChRNRU1CRVJfU1RBVEVfU1VTUEVDVBACEhUKEU1FTUJFUl9TVEFURV9ET1dOEAMSFQoRTUVNQkVSX1NUQVRFX0xFRlQQBCpxCglXcml0ZU1vZGUSGgoWV1JJVEVfTU9ERV9VTlNQRUNJRklFRBAAEhcKE1dSSVRFX01PREVfRFJBSU5JTkcQARIYChRXUklURV9NT0RFX1JFQURfT05MWRACEhUKEVdSSVRFX01PREVfU0VBTEVEEAMq1wEKEE1pcnJvclRvcGljU3RhdGUSIgoeTUlSUk9SX1RPUElDX1NUQVRFX1VOU1BFQ0lGSUVEEAASHgoaTUlSUk9SX1RPUElDX1NUQVRFX0ZBSUxJTkcQARIfChtNSVJST1JfVE9QSUNfU1RBVEVfUkVUUllJTkcQAhIeChpNSVJST1JfVE9QSUNfU1RBVEVfV0FJVElORxADEh4KGk1JUlJPUl9UT1BJQ19TVEFURV9DT1BZSU5HEAQSHgoaTUlSUk9SX1RPUElDX1NUQVRFX0RFTEVURUQQBSpcCgtNaXJyb3JGZW5jZRIcChhNSVJST1JfRkVOQ0VfVU5TUEVDSUZJRUQQABIYChRNSVJST1JfRkVOQ0VfUEVORElORxABEhUKEU1JUlJPUl9GRU5DRV9ET05FEAIqmgEKC01pcnJvclBoYXNlEhwKGE1JUlJPUl9QSEFTRV9VTlNQRUNJRklFRBAAEhoKFk1JUlJPUl9QSEFTRV9GT0xMT1dJTkcQARIaChZNSVJST1JfUEhBU0VfU1dJVENISU5HEAISGgoWTUlSUk9SX1BIQVNFX1BST01PVElORxADEhkKFU1JUlJPUl9QSEFTRV9QUk9NT1RFRBAEKrMBCg9NaXJyb3JQcm9tb3Rpb24SIAocTUlSUk9SX1BST01PVElPTl9VTlNQRUNJRklFRBAAEhwKGE1JUlJPUl9QUk9NT1RJT05fUExBTk5FRBABEh0KGU1JUlJPUl9QUk9NT1RJT05fTEFTVF9DVVQQAhIfChtNSVJST1JfUFJPTU9USU9OX0FMTF9FVkVOVFMQAxIgChxNSVJST1JfUFJPTU9USU9OX1BBUlRJQUxfQ1VUEAQqVwoKT25SZWRpcmVjdBIbChdPTl9SRURJUkVDVF9VTlNQRUNJRklFRBAAEhYKEk9OX1JFRElSRUNUX0ZPTExPVxABEhQKEE9OX1JFRElSRUNUX1NUQVkQAjKgCQoHQ2x1c3RlchJICgtMaXN0TWVtYmVycxIbLndlZnQudjEuTGlzdE1lbWJlcnNSZXF1ZXN0Ghwud2VmdC52MS5MaXN0TWVtYmVyc1Jlc3BvbnNlEj4KCUdldFN0YXR1cxIZLndlZnQudjEuR2V0U3RhdHVzUmVxdWVzdBoWLndlZnQudjEuQ2x1c3RlclN0YXR1cxJOCg1DaGVja05vZGVTdG9wEh0ud2VmdC52MS5DaGVja05vZGVTdG9wUmVxdWVzdBoeLndlZnQudjEuQ2hlY2tOb2RlU3RvcFJlc3BvbnNlEkUKCkxpc3RTaGFyZHMSGi53ZWZ0LnYxLkxpc3RTaGFyZHNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2hhcmRzUmVzcG9uc2USTgoNVHJhbnNmZXJTaGFyZBIdLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlcXVlc3QaHi53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXNwb25zZRJICgtNb3ZlUmVwbGljYRIbLndlZnQudjEuTW92ZVJlcGxpY2FSZXF1ZXN0Ghwud2VmdC52MS5Nb3ZlUmVwbGljYVJlc3BvbnNlEkwKEkNvbmZpZ3VyZVBsYWNlbWVudBIaLndlZnQudjEuUGxhY2VtZW50U2V0dGluZ3MaGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzEkIKCURyYWluTm9kZRIZLndlZnQudjEuRHJhaW5Ob2RlUmVxdWVzdBoaLndlZnQudjEuRHJhaW5Ob2RlUmVzcG9uc2USRQoKUmVtb3ZlTm9kZRIaLndlZnQudjEuUmVtb3ZlTm9kZVJlcXVlc3QaGy53ZWZ0LnYxLlJlbW92ZU5vZGVSZXNwb25zZRJCCglSZWJhbGFuY2USGS53ZWZ0LnYxLlJlYmFsYW5jZVJlcXVlc3QaGi53ZWZ0LnYxLlJlYmFsYW5jZVJlc3BvbnNlEkUKClN0YXJ0U2NydWISGi53ZWZ0LnYxLlN0YXJ0U2NydWJSZXF1ZXN0Ghsud2VmdC52MS5TdGFydFNjcnViUmVzcG9uc2USRQoKTGlzdFNjcnVicxIaLndlZnQudjEuTGlzdFNjcnVic1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RTY3J1YnNSZXNwb25zZRJUCg9GaW5hbGl6ZVVwZ3JhZGUSHy53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlcXVlc3QaIC53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlc3BvbnNlEk0KDFdhdGNoTWVtYmVycxIcLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVxdWVzdBodLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVzcG9uc2UwARJOCg1MaXN0RGVjaXNpb25zEh0ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVxdWVzdBoeLndlZnQudjEuTGlzdERlY2lzaW9uc1Jlc3BvbnNlEjoKCkdldFZlcnNpb24SGi53ZWZ0LnYxLkdldFZlcnNpb25SZXF1ZXN0GhAud2VmdC52MS5WZXJzaW9uQjEKB3dlZnQudjFCDENsdXN0ZXJQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
 
 /**
  * @generated from message weft.v1.Member
@@ -776,6 +776,13 @@ export type MirrorStatus = Message<"weft.v1.MirrorStatus"> & {
    * @generated from field: weft.v1.MirrorFence fence = 16;
    */
   fence: MirrorFence;
+
+  /**
+   * The selection of the last process that attached. Absent below feature level 7.
+   *
+   * @generated from field: weft.v1.MirrorSelection selection = 17;
+   */
+  selection?: MirrorSelection | undefined;
 };
 
 /**
@@ -784,6 +791,34 @@ export type MirrorStatus = Message<"weft.v1.MirrorStatus"> & {
  */
 export const MirrorStatusSchema: GenMessage<MirrorStatus> = /*@__PURE__*/
   messageDesc(file_weft_v1_cluster, 15);
+
+/**
+ * The topics that a mirror copies.
+ *
+ * @generated from message weft.v1.MirrorSelection
+ */
+export type MirrorSelection = Message<"weft.v1.MirrorSelection"> & {
+  /**
+   * The patterns of `--topic`. Empty for a Weft source.
+   *
+   * @generated from field: repeated string topics = 1;
+   */
+  topics: string[];
+
+  /**
+   * The patterns of `--exclude-topic`, or for a Weft source its topics as `NAMESPACE/NAME`.
+   *
+   * @generated from field: repeated string excluded_topics = 2;
+   */
+  excludedTopics: string[];
+};
+
+/**
+ * Describes the message weft.v1.MirrorSelection.
+ * Use `create(MirrorSelectionSchema)` to create a new message.
+ */
+export const MirrorSelectionSchema: GenMessage<MirrorSelection> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 16);
 
 /**
  * The result of a mirror's attempt to copy one cut.
@@ -837,7 +872,7 @@ export type MirrorRound = Message<"weft.v1.MirrorRound"> & {
  * Use `create(MirrorRoundSchema)` to create a new message.
  */
 export const MirrorRoundSchema: GenMessage<MirrorRound> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 16);
+  messageDesc(file_weft_v1_cluster, 17);
 
 /**
  * @generated from message weft.v1.MirrorTopicStatus
@@ -875,7 +910,7 @@ export type MirrorTopicStatus = Message<"weft.v1.MirrorTopicStatus"> & {
  * Use `create(MirrorTopicStatusSchema)` to create a new message.
  */
 export const MirrorTopicStatusSchema: GenMessage<MirrorTopicStatus> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 17);
+  messageDesc(file_weft_v1_cluster, 18);
 
 /**
  * Events that the source deleted before a mirror had copied them.
@@ -920,7 +955,7 @@ export type MirrorGap = Message<"weft.v1.MirrorGap"> & {
  * Use `create(MirrorGapSchema)` to create a new message.
  */
 export const MirrorGapSchema: GenMessage<MirrorGap> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 18);
+  messageDesc(file_weft_v1_cluster, 19);
 
 /**
  * The offsets of a checkpoint in the topic `_weft.mirror.NAME`.
@@ -944,7 +979,7 @@ export type MirrorCheckpoint = Message<"weft.v1.MirrorCheckpoint"> & {
  * Use `create(MirrorCheckpointSchema)` to create a new message.
  */
 export const MirrorCheckpointSchema: GenMessage<MirrorCheckpoint> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 19);
+  messageDesc(file_weft_v1_cluster, 20);
 
 /**
  * The cluster-wide settings of replica placement.
@@ -979,7 +1014,7 @@ export type PlacementSettings = Message<"weft.v1.PlacementSettings"> & {
  * Use `create(PlacementSettingsSchema)` to create a new message.
  */
 export const PlacementSettingsSchema: GenMessage<PlacementSettings> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 20);
+  messageDesc(file_weft_v1_cluster, 21);
 
 /**
  * The replica moves that the registry's leader has planned.
@@ -1028,7 +1063,7 @@ export type MoveProgress = Message<"weft.v1.MoveProgress"> & {
  * Use `create(MoveProgressSchema)` to create a new message.
  */
 export const MoveProgressSchema: GenMessage<MoveProgress> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 21);
+  messageDesc(file_weft_v1_cluster, 22);
 
 /**
  * @generated from message weft.v1.MoveReplicaRequest
@@ -1059,7 +1094,7 @@ export type MoveReplicaRequest = Message<"weft.v1.MoveReplicaRequest"> & {
  * Use `create(MoveReplicaRequestSchema)` to create a new message.
  */
 export const MoveReplicaRequestSchema: GenMessage<MoveReplicaRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 22);
+  messageDesc(file_weft_v1_cluster, 23);
 
 /**
  * @generated from message weft.v1.MoveReplicaResponse
@@ -1072,7 +1107,7 @@ export type MoveReplicaResponse = Message<"weft.v1.MoveReplicaResponse"> & {
  * Use `create(MoveReplicaResponseSchema)` to create a new message.
  */
 export const MoveReplicaResponseSchema: GenMessage<MoveReplicaResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 23);
+  messageDesc(file_weft_v1_cluster, 24);
 
 /**
  * A capacity limit that was reached.
@@ -1107,7 +1142,7 @@ export type ReachedLimit = Message<"weft.v1.ReachedLimit"> & {
  * Use `create(ReachedLimitSchema)` to create a new message.
  */
 export const ReachedLimitSchema: GenMessage<ReachedLimit> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 24);
+  messageDesc(file_weft_v1_cluster, 25);
 
 /**
  * @generated from message weft.v1.ListShardsRequest
@@ -1120,7 +1155,7 @@ export type ListShardsRequest = Message<"weft.v1.ListShardsRequest"> & {
  * Use `create(ListShardsRequestSchema)` to create a new message.
  */
 export const ListShardsRequestSchema: GenMessage<ListShardsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 25);
+  messageDesc(file_weft_v1_cluster, 26);
 
 /**
  * @generated from message weft.v1.ListShardsResponse
@@ -1137,7 +1172,7 @@ export type ListShardsResponse = Message<"weft.v1.ListShardsResponse"> & {
  * Use `create(ListShardsResponseSchema)` to create a new message.
  */
 export const ListShardsResponseSchema: GenMessage<ListShardsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 26);
+  messageDesc(file_weft_v1_cluster, 27);
 
 /**
  * @generated from message weft.v1.Shard
@@ -1204,7 +1239,7 @@ export type Shard = Message<"weft.v1.Shard"> & {
  * Use `create(ShardSchema)` to create a new message.
  */
 export const ShardSchema: GenMessage<Shard> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 27);
+  messageDesc(file_weft_v1_cluster, 28);
 
 /**
  * @generated from message weft.v1.TransferShardRequest
@@ -1228,7 +1263,7 @@ export type TransferShardRequest = Message<"weft.v1.TransferShardRequest"> & {
  * Use `create(TransferShardRequestSchema)` to create a new message.
  */
 export const TransferShardRequestSchema: GenMessage<TransferShardRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 28);
+  messageDesc(file_weft_v1_cluster, 29);
 
 /**
  * @generated from message weft.v1.TransferShardResponse
@@ -1245,7 +1280,7 @@ export type TransferShardResponse = Message<"weft.v1.TransferShardResponse"> & {
  * Use `create(TransferShardResponseSchema)` to create a new message.
  */
 export const TransferShardResponseSchema: GenMessage<TransferShardResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 29);
+  messageDesc(file_weft_v1_cluster, 30);
 
 /**
  * @generated from message weft.v1.DrainNodeRequest
@@ -1278,7 +1313,7 @@ export type DrainNodeRequest = Message<"weft.v1.DrainNodeRequest"> & {
  * Use `create(DrainNodeRequestSchema)` to create a new message.
  */
 export const DrainNodeRequestSchema: GenMessage<DrainNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 30);
+  messageDesc(file_weft_v1_cluster, 31);
 
 /**
  * @generated from message weft.v1.DrainNodeResponse
@@ -1297,7 +1332,7 @@ export type DrainNodeResponse = Message<"weft.v1.DrainNodeResponse"> & {
  * Use `create(DrainNodeResponseSchema)` to create a new message.
  */
 export const DrainNodeResponseSchema: GenMessage<DrainNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 31);
+  messageDesc(file_weft_v1_cluster, 32);
 
 /**
  * @generated from message weft.v1.RebalanceRequest
@@ -1310,7 +1345,7 @@ export type RebalanceRequest = Message<"weft.v1.RebalanceRequest"> & {
  * Use `create(RebalanceRequestSchema)` to create a new message.
  */
 export const RebalanceRequestSchema: GenMessage<RebalanceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 32);
+  messageDesc(file_weft_v1_cluster, 33);
 
 /**
  * @generated from message weft.v1.RebalanceResponse
@@ -1329,7 +1364,7 @@ export type RebalanceResponse = Message<"weft.v1.RebalanceResponse"> & {
  * Use `create(RebalanceResponseSchema)` to create a new message.
  */
 export const RebalanceResponseSchema: GenMessage<RebalanceResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 33);
+  messageDesc(file_weft_v1_cluster, 34);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeRequest
@@ -1342,7 +1377,7 @@ export type FinalizeUpgradeRequest = Message<"weft.v1.FinalizeUpgradeRequest"> &
  * Use `create(FinalizeUpgradeRequestSchema)` to create a new message.
  */
 export const FinalizeUpgradeRequestSchema: GenMessage<FinalizeUpgradeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 34);
+  messageDesc(file_weft_v1_cluster, 35);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeResponse
@@ -1361,7 +1396,7 @@ export type FinalizeUpgradeResponse = Message<"weft.v1.FinalizeUpgradeResponse">
  * Use `create(FinalizeUpgradeResponseSchema)` to create a new message.
  */
 export const FinalizeUpgradeResponseSchema: GenMessage<FinalizeUpgradeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 35);
+  messageDesc(file_weft_v1_cluster, 36);
 
 /**
  * @generated from message weft.v1.RemoveNodeRequest
@@ -1380,7 +1415,7 @@ export type RemoveNodeRequest = Message<"weft.v1.RemoveNodeRequest"> & {
  * Use `create(RemoveNodeRequestSchema)` to create a new message.
  */
 export const RemoveNodeRequestSchema: GenMessage<RemoveNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 36);
+  messageDesc(file_weft_v1_cluster, 37);
 
 /**
  * @generated from message weft.v1.RemoveNodeResponse
@@ -1393,7 +1428,7 @@ export type RemoveNodeResponse = Message<"weft.v1.RemoveNodeResponse"> & {
  * Use `create(RemoveNodeResponseSchema)` to create a new message.
  */
 export const RemoveNodeResponseSchema: GenMessage<RemoveNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 37);
+  messageDesc(file_weft_v1_cluster, 38);
 
 /**
  * @generated from message weft.v1.WatchMembersRequest
@@ -1418,7 +1453,7 @@ export type WatchMembersRequest = Message<"weft.v1.WatchMembersRequest"> & {
  * Use `create(WatchMembersRequestSchema)` to create a new message.
  */
 export const WatchMembersRequestSchema: GenMessage<WatchMembersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 38);
+  messageDesc(file_weft_v1_cluster, 39);
 
 /**
  * @generated from message weft.v1.WatchMembersResponse
@@ -1449,7 +1484,7 @@ export type WatchMembersResponse = Message<"weft.v1.WatchMembersResponse"> & {
  * Use `create(WatchMembersResponseSchema)` to create a new message.
  */
 export const WatchMembersResponseSchema: GenMessage<WatchMembersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 39);
+  messageDesc(file_weft_v1_cluster, 40);
 
 /**
  * @generated from message weft.v1.ListDecisionsRequest
@@ -1484,7 +1519,7 @@ export type ListDecisionsRequest = Message<"weft.v1.ListDecisionsRequest"> & {
  * Use `create(ListDecisionsRequestSchema)` to create a new message.
  */
 export const ListDecisionsRequestSchema: GenMessage<ListDecisionsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 40);
+  messageDesc(file_weft_v1_cluster, 41);
 
 /**
  * @generated from message weft.v1.ListDecisionsResponse
@@ -1517,7 +1552,7 @@ export type ListDecisionsResponse = Message<"weft.v1.ListDecisionsResponse"> & {
  * Use `create(ListDecisionsResponseSchema)` to create a new message.
  */
 export const ListDecisionsResponseSchema: GenMessage<ListDecisionsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 41);
+  messageDesc(file_weft_v1_cluster, 42);
 
 /**
  * @generated from message weft.v1.Decision
@@ -1590,7 +1625,7 @@ export type Decision = Message<"weft.v1.Decision"> & {
  * Use `create(DecisionSchema)` to create a new message.
  */
 export const DecisionSchema: GenMessage<Decision> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 42);
+  messageDesc(file_weft_v1_cluster, 43);
 
 /**
  * @generated from message weft.v1.GetVersionRequest
@@ -1603,7 +1638,7 @@ export type GetVersionRequest = Message<"weft.v1.GetVersionRequest"> & {
  * Use `create(GetVersionRequestSchema)` to create a new message.
  */
 export const GetVersionRequestSchema: GenMessage<GetVersionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 43);
+  messageDesc(file_weft_v1_cluster, 44);
 
 /**
  * @generated from message weft.v1.Version
@@ -1635,7 +1670,7 @@ export type Version = Message<"weft.v1.Version"> & {
  * Use `create(VersionSchema)` to create a new message.
  */
 export const VersionSchema: GenMessage<Version> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 44);
+  messageDesc(file_weft_v1_cluster, 45);
 
 /**
  * @generated from enum weft.v1.MemberState

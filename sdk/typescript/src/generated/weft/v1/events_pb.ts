@@ -71,8 +71,8 @@ export type Topic = Message<"weft.v1.Topic"> & {
 
   /**
    * Deduplication window in milliseconds; 0 disables deduplication. An event with the same `source` and `id` as one
-   * stored with the same key within the window is not stored again, and gets the original receipt. Events without
-   * an `id`, and Kafka's records, are always stored.
+   * stored by the same principal with the same key within the window is not stored again, and gets the original
+   * receipt. Events without an `id`, and Kafka's records, are always stored.
    *
    * @generated from field: uint32 dedup_window_ms = 50;
    */
@@ -809,7 +809,8 @@ export type Group = Message<"weft.v1.Group"> & {
   handler: string;
 
   /**
-   * The principal that the group belongs to: its creator, unless that administers the topic. See `Role.groups`.
+   * The principal that the group belongs to: its creator, or `admin` without access control. Empty if the group was
+   * created below feature level 7. See `Role.groups`.
    *
    * @generated from field: string owner = 100;
    */
@@ -1010,7 +1011,8 @@ export type CreateGroupRequest = Message<"weft.v1.CreateGroupRequest"> & {
   settings?: GroupSettings | undefined;
 
   /**
-   * The principal that the group will belong to. Ignored unless the caller administers the topic, and below feature level 7.
+   * The principal that the group will belong to, or `*` for none. Ignored unless the caller administers the topic, and
+   * below feature level 7.
    *
    * @generated from field: string owner = 100;
    */
@@ -3257,8 +3259,8 @@ export const RejectedEventSchema: GenMessage<RejectedEvent> = /*@__PURE__*/
  */
 export type OpenProducerRequest = Message<"weft.v1.OpenProducerRequest"> & {
   /**
-   * A name keeps the producer's identity across restarts: the same name gets the same ID and the next epoch. If empty,
-   * the producer gets a new ID.
+   * A name keeps the producer's identity across restarts: the same name of the same principal gets the same ID and the
+   * next epoch. If empty, the producer gets a new ID.
    *
    * @generated from field: string name = 1;
    */
