@@ -69,7 +69,7 @@ async fn run_inside(report: &mut Report) -> Result<()> {
     let variables = [&[KAFKA_LISTENER][..], &SMALL_DATA_DIRS].concat();
     let cluster = Cluster::start_wrapped(3, &variables, &["sh", "-c", WRAPPER, "sh"]).await?;
     harness::run_on(cluster, false, report, async |cluster, report| {
-        kafka::failover::check_through(KAFKA_ADDRESS, check_sdks(&drivers, cluster, report)).await
+        kafka::failover::check_through(KAFKA_ADDRESS, Box::pin(check_sdks(&drivers, cluster, report))).await
     })
     .await;
     Ok(())
