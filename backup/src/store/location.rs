@@ -87,15 +87,19 @@ impl BackupLocation {
     async fn check_key(&self) -> Result<bool, Error> {
         let problem = match (self.get_stored(&KEY_CHECK.into()).await?, &self.key) {
             (None, None) => return Ok(false),
-            (None, Some(_)) if self.list(BACKUPS).await?.is_empty() && self.all_objects().await?.is_empty() => {
-                return Ok(false);
-            }
+            (None, Some(_)) if !self.has_plain_data().await? => return Ok(false),
             (Some(check), Some(key)) if key.decrypt(&check).is_ok() => return Ok(true),
             (None, Some(_)) => "has unencrypted data; omit --key-file, or use a new location for encrypted backups",
             (Some(_), None) => "is encrypted; pass its key with --key-file",
             (Some(_), Some(_)) => "is encrypted with another key; pass that one with --key-file",
         };
         Err(Error::Refused(format!("{} {problem}", self.url)))
+    }
+
+    async fn has_plain_data(&self) -> Result<bool, Error> {
+        // With a key, a listing ignores unencrypted objects.
+        let plain = BackupLocation { key: None, ..self.clone() };
+        Ok(!plain.list(BACKUPS).await?.is_empty() || !plain.all_objects().await?.is_empty())
     }
 
     /// Marks an empty location as encrypted if there is a key. Fails like [`Self::with_key`] if another backup has been first.
