@@ -124,7 +124,7 @@ async fn the_size_limit_applies_to_a_compressed_batch_and_8_mib_to_its_records()
 
     let scattered = (0..300_000_u64).map(|number| format!("{:016x}", weft_batch::key_hash(&number.to_le_bytes())));
     for value in [scattered.collect(), "1".repeat((8 << 20) + 100)] {
-        assert_eq!(fixture.produce(&[compressed(&value, Codec::Lz4)]).await, [Err(ErrorCode::MESSAGE_TOO_LARGE)]);
+        assert_eq!(fixture.produce(&[compressed(&value, Codec::Zstd)]).await, [Err(ErrorCode::MESSAGE_TOO_LARGE)]);
     }
 }
 
