@@ -49,7 +49,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             let options = PromoteOptions { keep_later_events, force, partial, fence: purpose.takeover, paused };
             promoted(&name, &mirror::promote(&target.connect().await?, &name, options).await?, output)
         }
-        Command::Acls { source } => kafka::print_roles(source, &target.namespace, output).await,
+        Command::Acls { source } => kafka::show_acls(source, &target.namespace, output).await,
         Command::Delete { name, with_topics } => {
             mirror::delete(&target.connect().await?, &name, with_topics).await?;
             output.print_result(&json!({"deleted": name}), format_args!("deleted mirror {name}"))

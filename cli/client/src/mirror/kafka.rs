@@ -19,7 +19,7 @@ pub(super) fn source(args: MirrorSourceArgs, namespace: &str) -> Result<KafkaSou
     Ok(KafkaSource::new(access, selection, namespace).allow_hidden_groups(args.kafka.allow_hidden_groups))
 }
 
-pub(super) async fn print_roles(args: MirrorSourceArgs, namespace: &str, output: &mut Output) -> Result<(), Failure> {
+pub(super) async fn show_acls(args: MirrorSourceArgs, namespace: &str, output: &mut Output) -> Result<(), Failure> {
     let acls = Box::pin(weft_kafka_mirror::read_acls(access(&args)?)).await?;
     let selection = TopicSelection { include: args.kafka.topics, exclude: args.excluded_topics };
     acls::write(&roles::translate(&acls, &selection), namespace, output)
