@@ -37,6 +37,7 @@ struct GroupHistory {
     replica: Arc<Replica>,
     /// The last position that the storage reported as checkpointed.
     covered: Option<LogPosition>,
+    has_large_state: bool,
 }
 
 impl GroupHistory {
@@ -44,15 +45,16 @@ impl GroupHistory {
         self.history.last().unwrap()
     }
     fn state(&self) -> Vec<u8> {
-        state_after(self.applied.len())
+        self.state_after(self.applied.len())
     }
-}
-
-/// Returns the state after `applied` entries. It loses bytes at its start and gains more at its end, and soon is stored in parts.
-fn state_after(applied: usize) -> Vec<u8> {
-    let mut state = (applied as u64).to_le_bytes().to_vec();
-    state.extend_from_slice(&state_parts::NOISE[applied * 300..][..28_000 + applied.min(20) * 2_000]);
-    state
+    /// A large state loses bytes at its start and gains more at its end, and soon is stored in parts.
+    fn state_after(&self, applied: usize) -> Vec<u8> {
+        let mut state = (applied as u64).to_le_bytes().to_vec();
+        if self.has_large_state {
+            state.extend_from_slice(&state_parts::NOISE[applied * 300..][..30_000 + applied.min(10) * 2_000]);
+        }
+        state
+    }
 }
 
 fn storage_config(rng: &mut SeededRng) -> StorageConfig {
@@ -161,7 +163,7 @@ async fn verify(
         let segments = storage.segments(RaftGroup(*id));
         let from = found.checkpoint.as_ref().map_or(0, |(_, state)| envelope::u64_at(state, 0)) as usize;
         assert!(
-            found.checkpoint.as_ref().is_none_or(|(_, state)| *state == state_after(from)),
+            found.checkpoint.as_ref().is_none_or(|(_, state)| *state == life.state_after(from)),
             "seed {seed} group {id}"
         );
         for (base, (at, bytes)) in life.applied.iter().enumerate() {
@@ -244,7 +246,8 @@ fn run(seed: u64, processes: u64) -> (MemoryDisk, BTreeMap<u64, GroupHistory>, V
         }
     });
     for id in 1..=3 {
-        histories.insert(id, GroupHistory { history: vec![Model::default()], term: 1, ..GroupHistory::default() });
+        let history = vec![Model::default()];
+        histories.insert(id, GroupHistory { history, term: 1, has_large_state: id == 1, ..GroupHistory::default() });
     }
     for _ in 0..processes {
         for path in disk.files() {
