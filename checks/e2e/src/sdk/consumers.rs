@@ -65,11 +65,12 @@ pub(super) async fn timed_out_handler(_: &Suite, client: &DriverClient<'_>) -> R
     client.call("create_group", json!({ "topic": topic, "group": "g", "max_deliveries": 1 })).await?;
     let consume = json!({ "topics": [topic], "group": "g", "mode": "handler", "handler_timeout_ms": 1_000 });
     let mut consumer = client.start("consume", consume);
-    let publish = json!({ "topic": topic, "events": [directed("a", "sleep-ms", "600000")], "ack": "handled" });
-    client.call("publish", publish).await?;
+    let dead_letters = format!("{topic}.g.parked");
+    client.call("create_topic", json!({ "topic": dead_letters, "partitions": 1 })).await?;
+    client.publish(topic, &[directed("a", "sleep-ms", "600000")]).await?;
     consumer.next("cancelled").await?;
 
-    let mut parked = client.start("observe", json!({ "topic": format!("{topic}.g.parked"), "start": "earliest" }));
+    let mut parked = client.start("observe", json!({ "topic": dead_letters, "start": "earliest" }));
     let headers = parked.next("event").await?["headers"].take();
     let reason = headers["weft-reason"].as_str().unwrap_or_default();
     ensure!(reason.contains("the handler timed out after 1"), "the dead letter has the headers {headers}");
