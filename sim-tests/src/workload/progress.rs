@@ -145,8 +145,10 @@ impl Probe {
 
     async fn call(&self) -> Result<()> {
         let caller = Caller::connect(&self.shared.servers[self.node]).await?;
-        let call = Call { id: self.shared.next_id(), ..Call::default() };
-        match calls::record(&self.shared.history, "progress", &caller, call).await {
+        let call = Call { id: self.shared.next_id(), timeout: Some(CALL_TIMEOUT), ..Call::default() };
+        let history = self.shared.history.clone();
+        // The history needs the outcome, also if this round is abandoned.
+        match spawn_local(async move { calls::record(&history, "progress", &caller, call).await }).await? {
             Outcome::Answered(_) => Ok(()),
             Outcome::NotRun(error) | Outcome::Unknown(error) => bail!(error),
         }
