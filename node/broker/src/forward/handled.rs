@@ -22,8 +22,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Forwarder {
-    /// Waits for the groups' results for all events of a receipt. Returns `None` if they are not known by `until`, or are no longer
-    /// kept.
+    /// Waits for the groups' results for all events of a receipt. Returns `None` if they are not known by `until`, are no longer
+    /// kept, or will come from the cluster that has taken over.
     pub async fn handled(
         &self,
         caller: &Caller,
@@ -49,6 +49,7 @@ impl Forwarder {
                 None => Err(rejections::no_owner(partition)),
             };
             match response {
+                Ok(response) if response.count == 0 && self.view().registry.redirect().is_some() => return None,
                 Ok(response) => {
                     handled.extend(response.handled.into_iter().map(|it| Handled { event: it.event + known, ..it }));
                     known += response.count;

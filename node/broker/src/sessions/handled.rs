@@ -40,7 +40,7 @@ impl HandledSpec {
 pub struct HandledOutcome {
     /// The receipt with the groups' results. Its level is still COMMITTED if they are unknown.
     pub receipt: Receipt,
-    /// Whether shutdown interrupted the wait. The client can get the results from another node.
+    /// Whether shutdown or a switch interrupted the wait. The client can get the results from another node.
     pub(super) interrupted: bool,
 }
 
@@ -111,11 +111,11 @@ impl SessionManager {
                     let receipt = Receipt { ack: Ack::Handled.into(), handled, ..receipt };
                     HandledOutcome { receipt, interrupted: false }
                 }
-                Some(None) => {
+                Some(None) if sessions.inner.forward.view().registry.redirect().is_none() => {
                     sessions.inner.metrics.unhandled.inc();
                     HandledOutcome { receipt, interrupted: false }
                 }
-                None => HandledOutcome { receipt, interrupted: true },
+                Some(None) | None => HandledOutcome { receipt, interrupted: true },
             }
         }
         .boxed()
