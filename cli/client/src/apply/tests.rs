@@ -236,7 +236,7 @@ fn a_delivery_limit_brings_its_backoff_unless_the_group_already_has_a_limit() {
 
 #[test]
 fn the_path_of_a_webhook_is_never_printed() {
-    let mut cluster = Cluster::at_level(6);
+    let mut cluster = Cluster::at_level(7);
     cluster.variable = None;
     assert!(cluster.apply(ALL_KINDS).unwrap_err().contains("WEBHOOK_DEFAULT_ORDERS_MAIL is not set"));
     cluster.variable = Some("/mail?key=5ec2e7");

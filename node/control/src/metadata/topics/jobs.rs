@@ -13,6 +13,7 @@ use weft_cluster_events::jobs::{has_ended, result_key};
 use weft_cluster_events::rejections::invalid;
 use weft_cluster_events::shard::deduplication_key;
 use weft_cluster_registry::access::{GroupRequest, GroupUse, Resource, permits};
+use weft_cluster_registry::registry::limits::EVENT_BYTES_DEFAULT;
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_registry::registry::results_topic;
 use weft_host::BoxFuture;
@@ -117,6 +118,7 @@ impl TopicAdmin {
                     name,
                     partitions: topic.partitions,
                     partitioner: topic.partitioner,
+                    event_bytes_max: EVENT_BYTES_DEFAULT,
                     retention: Some(Retention { compacted: Some(true), ..Retention::default() }),
                     ..CreateTopic::default()
                 };
