@@ -42,6 +42,8 @@ pub struct Dispatcher {
     redeliveries: VecDeque<EventPosition>,
     /// Events to deliver.
     ready: VecDeque<ReadyEvent>,
+    /// When the partition at the front of `ready` lets the others pass.
+    turn_ends_at: Option<Instant>,
     /// Ready events of partitions that had reached `max_in_flight`, or all ready events of a fair group.
     queues: Queues,
     holds: KeyHolds,
@@ -69,6 +71,7 @@ impl Dispatcher {
             timers: Timers::new(seed),
             redeliveries: VecDeque::new(),
             ready: VecDeque::new(),
+            turn_ends_at: None,
             queues: Queues::default(),
             holds: KeyHolds::default(),
             scouts_pause_until: None,

@@ -1,12 +1,17 @@
 //! Chooses the next events to deliver, and requests more from the log.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Dispatcher;
 use crate::delivery::queues::ReadyEvent;
 use crate::delivery::window::{Phase, Window};
 use crate::delivery::{Config, Delivery, Effect};
+
+/// A partition's turn lasts at least this long, so that its batch is not read again for each event.
+const TURN_MIN: Duration = Duration::from_millis(20);
+/// The end of a turn moves the ready events, so it is longer if there are many.
+const TURN_PER_READY_EVENT: Duration = Duration::from_micros(1);
 
 impl Dispatcher {
     /// Returns the number of deliveries that wait only for [`Input::Permit`](crate::delivery::Input::Permit). It may include events
@@ -80,8 +85,23 @@ impl Dispatcher {
             self.timers.deadline(deadline, place);
             self.consumers.assign(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
             permits -= 1;
+            self.end_turn_if_due(now, place.0);
         }
         permits
+    }
+
+    /// Moves the ready events of the partition that has just delivered behind those of the others, if its turn is over. They would
+    /// otherwise wait for a whole batch of slow jobs.
+    fn end_turn_if_due(&mut self, now: Instant, partition: u32) {
+        if self.windows.len() < 2 || self.turn_ends_at.is_some_and(|at| now < at) {
+            return;
+        }
+        let length = TURN_MIN.max(TURN_PER_READY_EVENT * self.ready.len() as u32);
+        if self.turn_ends_at.replace(now + length).is_some() {
+            let (own, others): (Vec<ReadyEvent>, Vec<ReadyEvent>) =
+                self.ready.drain(..).partition(|(place, _)| place.0 == partition);
+            self.ready.extend(others.into_iter().chain(own));
+        }
     }
 
     fn pop_ready(&mut self) -> Option<ReadyEvent> {
