@@ -1,5 +1,6 @@
 //! The health report and readiness follow the replicas' progress, and reaching a limit is visible on every node.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
@@ -111,6 +112,7 @@ fn a_starting_node_is_ready_once_it_has_caught_up() {
 #[test]
 fn a_node_with_an_empty_disk_is_ready_only_once_its_replicas_are_rebuilt() {
     const REPLACED_AT: Duration = ms(3_000);
+    static WAS_BLOCKED: AtomicBool = AtomicBool::new(false);
     async fn client(shared: WorkloadContext) -> turmoil::Result {
         let _client = connect(&shared).await;
         let observer = shared.connect_pinned(0).await;
@@ -127,16 +129,21 @@ fn a_node_with_an_empty_disk_is_ready_only_once_its_replicas_are_rebuilt() {
         }
         let shards = shared.connect_pinned(2).await.cluster().shards().await?;
         assert!(shards.iter().all(|shard| shard.replicas.iter().any(|node| node == "n3")), "{shards:?}");
-        println!("blocked: {was_blocked}");
+        WAS_BLOCKED.store(was_blocked, Ordering::Relaxed);
         Ok(())
     }
-    for (seed, cut_from) in
-        seeds([(5261, Some(0)), (5262, Some(1)), (5263, None), (5264, Some(0)), (5265, Some(1)), (5266, None)])
-    {
-        let mut faults =
-            vec![(ms(500), Fault::Burst { bytes: 1 << 20 }), (REPLACED_AT, Fault::Replace { node: 2, away: ms(300) })];
-        faults.extend(cut_from.map(|peer| (REPLACED_AT, Fault::Cut { nodes: [peer, 2], lasts: ms(4_000) })));
-        run_scenario(Plan { gauges: true, ..plan(seed, ms(40_000), faults) }, client);
+    for seed in seeds([5261, 5262, 5264]) {
+        // A cut link to the registry's leader delays the introduction. Either peer can be that leader.
+        let meets_race = [0, 1].into_iter().any(|peer| {
+            let faults = vec![
+                (ms(500), Fault::Burst { bytes: 1 << 20 }),
+                (REPLACED_AT, Fault::Replace { node: 2, away: ms(300) }),
+                (REPLACED_AT, Fault::Cut { nodes: [peer, 2], lasts: ms(4_000) }),
+            ];
+            run_scenario(Plan { gauges: true, ..plan(seed, ms(40_000), faults) }, client);
+            WAS_BLOCKED.load(Ordering::Relaxed)
+        });
+        assert!(meets_race, "seed {seed}: the repair was never reported as blocked");
     }
 }
 
