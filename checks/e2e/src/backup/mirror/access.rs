@@ -51,7 +51,9 @@ pub(super) async fn check() -> Result<()> {
     admin.schemas().delete("notes").await?;
     admin.schemas().set("notes", schema("array"), Compatibility::None).await?;
     set_password("the second password")?;
-    caught_up(&mut mirror(&source, &standby, &run)?, &standby_admin).await?;
+    admin.topics().create("scratch", 1).await?;
+    let excluding = [&run[..], &["--exclude-topic", "scratch"]].concat();
+    caught_up(&mut mirror(&source, &standby, &excluding)?, &standby_admin).await?;
 
     ensure!(may_read(&standby, &tokens, "notes").await == [true, false, false], "a removed permission still works");
     let roles: Vec<String> = standby_admin.access().roles().await?.into_iter().map(|role| role.name).collect();
@@ -66,6 +68,7 @@ pub(super) async fn check() -> Result<()> {
         "{copied:?}"
     );
     mirror(&source, &standby, &[&["switch"], &run[3..]].concat())?.json()?;
+    ensure!(standby_admin.topics().describe("scratch").await.is_err(), "the switch has ignored the mirror's selection");
     rejects_an_open_standby(&standby, &standby_file).await
 }
 
