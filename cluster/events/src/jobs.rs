@@ -31,18 +31,22 @@ pub fn describe(state: &State, id: PartitionId, group: GroupId, position: JobPos
             }
         },
     };
-    let group = state.partition(id).filter(|partition| offset < partition.end().0)?.group(group)?;
+    let cursor = state.partition(id).filter(|partition| offset < partition.end().0)?.group(group)?;
     job.offset = Some(offset);
 
-    let open = match group.failed.get(&offset) {
-        Some(retry) if retry.failures > 0 || retry.due > now => {
-            job.attempts = retry.failures;
-            job.next_attempt_ms = retry.due.0;
-            if retry.failures > 0 { JobState::Retrying } else { JobState::Delayed }
+    let (retry, end) = match state.redrives().of_origin(id, group, offset) {
+        Some(copy) => (Some((copy.failures, Millis(copy.due_ms))), None),
+        None => (cursor.failed.get(&offset).map(|retry| (retry.failures, retry.due)), cursor.end_of(offset)),
+    };
+    let open = match retry {
+        Some((failures, due)) if failures > 0 || due > now => {
+            job.attempts = failures;
+            job.next_attempt_ms = due.0;
+            if failures > 0 { JobState::Retrying } else { JobState::Delayed }
         }
         _ => JobState::Waiting,
     };
-    job.set_state(group.end_of(offset).unwrap_or(open));
+    job.set_state(end.unwrap_or(open));
     Some(job)
 }
 

@@ -110,10 +110,13 @@ impl Group {
         }
     }
 
-    /// Records that a dead letter's copy is being retried, whose end is not the original's.
-    pub(super) fn record_redrive(&mut self, origin: u64) {
-        if let Some(ends) = self.ends.as_mut().filter(|ends| ends.state(origin) == JobState::Parked) {
-            ends.insert((origin, origin), JobState::Ended);
+    /// Gives a dead-lettered job the end of the copy that was retried in its place.
+    pub(super) fn record_redrive(&mut self, origin: u64, end: JobState) {
+        let Some(ends) = self.ends.as_mut().filter(|ends| ends.state(origin) == JobState::Parked) else { return };
+        if end == JobState::Done {
+            ends.remove(origin, origin);
+        } else {
+            ends.insert((origin, origin), end);
         }
     }
 

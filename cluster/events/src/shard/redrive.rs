@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
-use weft_proto::internal::v1::{AckCommand, OutboxRecord, PendingRedrive, Redrive, RedrivesState, WaitingEvent};
-use weft_proto::v1::ErrorCode;
+use weft_proto::internal::v1::{
+    AckCommand, JobEnds, OutboxRecord, PendingRedrive, Redrive, RedrivesState, WaitingEvent,
+};
+use weft_proto::v1::{ErrorCode, JobState};
 
 use super::{Refusal, State};
 use crate::delivery::REDRIVE_OFFSETS_FROM;
@@ -43,6 +45,11 @@ impl Redrives {
     /// Returns the redrive that is delivered under an offset.
     pub fn get(&self, id: PartitionId, group: GroupId, offset: u64) -> Option<&Redrive> {
         self.pending.get(&(id, group, offset)).map(|(_, redrive)| redrive)
+    }
+
+    /// Returns the delivery of the copy that stands in for the original at `origin`.
+    pub fn of_origin(&self, id: PartitionId, group: GroupId, origin: u64) -> Option<&WaitingEvent> {
+        self.pending(id, group, 0).find(|(_, redrive)| redrive.origin_offset == origin).map(|(delivery, _)| delivery)
     }
 
     /// Returns the offset that the next redrive gets.
@@ -95,8 +102,13 @@ impl State {
         }
         // Offsets that were never assigned stay in the command, which the partition then rejects.
         let assigned = REDRIVE_OFFSETS_FROM..self.redrives.next_offset();
+        let ends = ack.ends.as_mut().map(|ends| JobEnds {
+            ranges: ends.ranges.extract_if(.., |end| assigned.contains(&end.first)).collect(),
+            ..JobEnds::default()
+        });
         Ok(AckCommand {
             group: ack.group,
+            ends,
             ranges: ack.ranges.extract_if(.., |range| assigned.contains(&range.first)).collect(),
             failed: ack.failed.extract_if(.., |failed| assigned.contains(&failed.offset)).collect(),
             parked: ack.parked.extract_if(.., |parked| assigned.contains(&parked.offset)).collect(),
@@ -122,6 +134,11 @@ impl State {
         let group = GroupId(command.group);
         let Millis(now_ms) = self.log_time;
         let redrives = &mut self.redrives;
+        let mut record_end = |redrive: &Redrive, end: JobState| {
+            if let Some(state) = self.partitions.get_mut(&id).and_then(|partition| partition.groups.get_mut(&group)) {
+                state.record_redrive(redrive.origin_offset, end);
+            }
+        };
         for failed in command.failed {
             if let Some((delivery, _)) = redrives.pending.get_mut(&(id, group, failed.offset)) {
                 delivery.failures = failed.failures;
@@ -131,11 +148,15 @@ impl State {
         for range in command.ranges {
             let offsets = redrives.pending(id, group, range.first).map(|(delivery, _)| delivery.offset);
             for offset in offsets.take_while(|offset| *offset <= range.last).collect::<Vec<_>>() {
-                redrives.pending.remove(&(id, group, offset));
+                let Some((_, redrive)) = redrives.pending.remove(&(id, group, offset)) else { continue };
+                let mut ends = command.ends.iter().flat_map(|ends| &ends.ranges);
+                let end = ends.find(|end| (end.first..=end.last).contains(&offset));
+                record_end(&redrive, end.map_or(JobState::Done, |end| end.state()));
             }
         }
         for parked in command.parked {
             let Some((_, redrive)) = redrives.pending.remove(&(id, group, parked.offset)) else { continue };
+            record_end(&redrive, JobState::Parked);
             self.outbox.add(OutboxRecord {
                 topic: id.topic.0,
                 partition: id.index,
@@ -149,9 +170,6 @@ impl State {
             });
         }
         for redrive in command.redrive {
-            if let Some(state) = self.partitions.get_mut(&id).and_then(|partition| partition.groups.get_mut(&group)) {
-                state.record_redrive(redrive.origin_offset);
-            }
             let offset = redrives.next_offset();
             redrives.next_id += 1;
             // A copy, so that the state does not keep the whole log entry in memory.

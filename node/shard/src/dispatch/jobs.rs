@@ -62,7 +62,7 @@ impl ShardManager {
             && let Some(offset) = job.offset
         {
             let (reply, outcome) = oneshot::channel();
-            let cancel = Message::Cancel { partition: id.index, offset, reply };
+            let cancel = Message::Cancel { partition: id.index, offset: jobs.delivered_at(offset), reply };
             join_group(&jobs.replica, id.topic, jobs.group, epoch, cancel).await?;
             let refused = outcome.await.unwrap_or_else(|_| vec![ack_outcome_unknown()]);
             refused.into_iter().find_map(|refusal| refusal.error).map_or(Ok(()), Err)?;
@@ -87,6 +87,11 @@ impl GroupJobs {
         })
     }
 
+    /// Returns the offset under which a job is delivered, which is its copy's while it is being redriven.
+    fn delivered_at(&self, offset: u64) -> u64 {
+        self.replica.state().shard.redrives().of_origin(self.id, self.group, offset).map_or(offset, |copy| copy.offset)
+    }
+
     async fn wait_for_end(&self, position: JobPosition, limit: Duration) -> Result<(), Error> {
         let until = Instant::now() + limit;
         let mut settled = self.replica.settled.subscribe();
@@ -102,7 +107,7 @@ impl GroupJobs {
     async fn describe(&self, position: JobPosition) -> Result<Job, Error> {
         // The dispatcher is asked first. Otherwise a job that ends in between would seem to be waiting.
         let running = match self.committed(position)?.offset {
-            Some(offset) => self.running_attempt(offset).await,
+            Some(offset) => self.running_attempt(self.delivered_at(offset)).await,
             None => None,
         };
         let mut job = self.committed(position)?;
@@ -114,8 +119,9 @@ impl GroupJobs {
             }
             self.wait_for_results().await?;
         }
+        let place = (self.group, self.id.index, self.delivered_at(offset));
         let errors = self.replica.dispatchers.last_errors.lock();
-        job.last_error = errors.get((self.group, self.id.index, offset), job.attempts).unwrap_or_default().to_owned();
+        job.last_error = errors.get(place, job.attempts).unwrap_or_default().to_owned();
         if let Some(attempts) = running
             && !has_ended(&job)
         {

@@ -86,6 +86,22 @@ fn a_job_reports_each_of_its_states() {
         next().await.handle.ack_confirmed().await?;
         assert_eq!([state(&failing).await?, state(&running).await?], [JobState::Done, JobState::Cancelled]);
 
+        let redriven = enqueue(&client, pdf("redriven")).await?;
+        let mut delivery = next().await;
+        let end = delivery.offset + 1;
+        for _ in 0..2 {
+            delivery.handle.park("broken");
+            assert_eq!(redriven.wait(HOUR).await?.state(), JobState::Parked);
+            sleep(ms(2_000)).await;
+            client.topics().truncate(TOPIC, Some(0), StartAt::Offset(end)).await?;
+            client.groups().parked(TOPIC, GROUP, "").await?.retry().await?;
+            delivery = next().await;
+            assert_eq!(state(&redriven).await?, JobState::Running, "the copy stands in for its deleted original");
+        }
+        delivery.handle.ack_with("1 page")?;
+        let done = redriven.wait(HOUR).await?;
+        assert_eq!((done.state(), done.result), (JobState::Done, Some("1 page".into())));
+
         let now_ms = turmoil::since_epoch().unwrap_or_default().as_millis() as i64;
         let delayed = enqueue(&client, Event { deliver_at_ms: now_ms + 3_600_000, ..pdf("delayed") }).await?;
         assert_eq!(state(&client.groups().job_with_id(TOPIC, GROUP, "", "delayed")).await?, JobState::Delayed);

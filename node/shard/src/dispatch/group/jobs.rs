@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use weft_cluster_base::hashing::key_partition;
+use weft_cluster_base::ids::PartitionId;
 use weft_cluster_events::delivery::{Cancellation, Input, ProposedRange};
 use weft_cluster_events::jobs::{result_event, result_key};
 use weft_cluster_registry::registry::results_topic;
@@ -65,7 +66,11 @@ impl DispatchTask {
         let Some(results) = registry.topic(&topic.namespace, &results_topic(&topic.name, &group.name)) else { return };
         let now = self.replica.shared.host.wall();
         for range in acked {
+            let id = PartitionId { topic: self.topic, index: range.partition };
             for offset in range.first..=range.last {
+                let origin =
+                    self.replica.state().shard.redrives().get(id, self.group, offset).map(|it| it.origin_offset);
+                let offset = origin.unwrap_or(offset);
                 let event = result_event(result_key(&topic.name, range.partition, offset), result.clone(), keep_ms);
                 if prost::Message::encoded_len(&event) > results.event_bytes_max as usize {
                     self.replica.shared.metrics.results_left_out.inc();
