@@ -1,7 +1,7 @@
 //! Finds the paths that a change would open to visitors. A path of a public service is closed to them only while a handler is bound
 //! to it.
 
-use weft_batch::handler_name;
+use weft_batch::{handler_name, is_webhook};
 use weft_cli_base::failure::Failure;
 use weft_cluster_registry::registry::names::HTTP;
 use weft_sdk::handlers::Handler;
@@ -24,7 +24,9 @@ pub(crate) async fn of_handlers(
     let mut exposures = Vec::new();
     for Handler { group: bound, service, method, .. } in &handlers {
         let name = handler_name(service, method);
-        if !service.starts_with(HTTP) || group.is_some_and(|group| group != bound) || successor == Some(&name) {
+        // A webhook's URL can begin with `http:` too.
+        let is_http_service = service.starts_with(HTTP) && !is_webhook(service);
+        if !is_http_service || group.is_some_and(|group| group != bound) || successor == Some(&name) {
             continue;
         }
         let policies = match client.services().describe(service).await {

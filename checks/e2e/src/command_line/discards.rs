@@ -31,6 +31,8 @@ pub(super) fn need_consent(node: &str) -> Result<()> {
     run("topic configure jobs --compacted --yes")?;
     run(&format!("{apply} --prune --yes"))?;
 
+    run("handler bind jobs hook http://127.0.0.1:9/hook --from now")?;
+    run("handler unbind jobs hook")?;
     run("service configure http:site --create --host queues.example --public on")?;
     for _ in 0..2 {
         run("handler bind jobs mail http:site/jobs --from now")?;
