@@ -60,7 +60,8 @@ async fn long_jobs(shared: WorkloadContext, starts: Starts) -> turmoil::Result {
         sleep(ms(700)).await;
         transfer_leadership(&client, TOPIC, node).await;
     }
-    sleep(ms(JOB_MS + 1_000)).await;
+    // A node starts with one call, so the last jobs begin only when the first have ended.
+    sleep(ms(3 * JOB_MS)).await;
     assert_eq!(client.groups().describe(TOPIC, "billing").await?.cursors[0].lag, 0, "the jobs are acked");
     assert_eq!(starts.load(Ordering::Relaxed), 8, "each job runs once");
 
