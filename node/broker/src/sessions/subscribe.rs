@@ -93,6 +93,8 @@ pub(super) enum LocalRequest {
     AckPublish(u64, PreparedAcks),
     /// Claims deliveries by token. The response is an ack's, with this request ID.
     Claim(u64, Vec<OffsetRange>),
+    /// Makes a round trip to every shard. The response is an ack's, with this request ID.
+    Ping(u64),
     /// The deliveries that clients have when the consumer leaves.
     Lend(Vec<OffsetRange>),
 }
@@ -205,6 +207,7 @@ async fn relay<E: ProtocolError>(
                 match request {
                     LocalRequest::AckPublish(request_id, acks) => subscription.ack_publish(request_id, acks),
                     LocalRequest::Claim(request_id, ranges) => subscription.claim(request_id, ranges),
+                    LocalRequest::Ping(request_id) => subscription.ping(request_id),
                     LocalRequest::Lend(ranges) => subscription.lend(ranges),
                 }
             }

@@ -85,6 +85,17 @@ fn a_poll_for_ten_gets_ten_from_the_one_partition_with_a_backlog() {
 }
 
 #[test]
+fn the_first_poll_at_each_node_gets_ten_from_a_backlog() {
+    run_scenario(Plan::calm(4335), |shared| async move {
+        backlog(&shared, 8, GroupSettings::default(), (0..400).map(|key| key.to_string())).await?;
+        for server in &shared.servers {
+            assert_eq!(poll(server, 10).await?.len(), 10, "{server}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn an_event_that_crashes_a_poller_is_isolated_without_a_delivery_limit() {
     run_scenario(Plan::calm(4331), |shared| async move {
         let settings = GroupSettings { ack_deadline_ms: Some(2_000), ..GroupSettings::default() };

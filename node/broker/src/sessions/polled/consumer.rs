@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
@@ -29,6 +29,9 @@ use crate::sessions::subscribe::{ClientKind, LocalRequest};
 
 /// How long a response that is not full waits for more events.
 const GATHER_TIME: Duration = Duration::from_millis(5);
+/// How often it asks the shards for more, and how long it waits for them in all.
+const GATHER_ROUNDS_MAX: usize = 3;
+const SHARDS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a response waits for released events to come back.
 const RETURN_TIME: Duration = Duration::from_millis(25);
 /// How long prefetched events are kept for the client's next poll before other consumers get them.
@@ -245,26 +248,15 @@ impl PolledConsumer {
     /// event is available.
     pub fn fetch(&mut self, events_max: usize) -> BoxFuture<'_, Vec<Delivery>> {
         Box::pin(async move {
-            let began = Instant::now();
-            while self.bytes() < RESPONSE_BYTES_MAX {
-                let until = match self.waiting.expects_return() {
-                    true => began + RETURN_TIME,
-                    false if self.waiting.len() < events_max => began + GATHER_TIME,
-                    false => break,
-                };
-                let frame = match self.frames.ready() {
-                    Some(frame) => frame,
-                    None if self.waiting.is_empty() => break,
-                    None => tokio::select! {
-                        biased;
-                        frame = self.frames.next_if_open() => match frame {
-                            Some(frame) => frame,
-                            None => break,
-                        },
-                        () = sleep_until(until) => break,
-                    },
-                };
-                self.handle_frame(frame);
+            let until = Instant::now() + SHARDS_TIMEOUT;
+            for _ in 0..GATHER_ROUNDS_MAX {
+                let before = self.waiting.len();
+                // A shard without a leader must not delay the events of the others for long.
+                let _ = timeout_at(until, self.await_shards(events_max)).await;
+                self.gather(events_max).await;
+                if self.waiting.len() == before || self.is_response_full(events_max) {
+                    break;
+                }
             }
             self.waiting.restore_order();
 
@@ -290,6 +282,51 @@ impl PolledConsumer {
             }
             events
         })
+    }
+
+    fn is_response_full(&self, events_max: usize) -> bool {
+        self.waiting.len() >= events_max || self.bytes() >= RESPONSE_BYTES_MAX
+    }
+
+    /// Receives events until the response is full, or every shard has had a round trip to use its credit.
+    async fn await_shards(&mut self, events_max: usize) {
+        if self.waiting.is_empty() || self.is_response_full(events_max) {
+            return;
+        }
+        self.acks += 1;
+        self.frames.send_local(LocalRequest::Ping(self.acks)).await;
+        while !self.is_response_full(events_max) {
+            match self.frames.next_if_open().await {
+                Some(Response::Ack(answer)) if answer.request_id == self.acks => return,
+                Some(frame) => self.handle_frame(frame),
+                None => return,
+            }
+        }
+    }
+
+    /// Receives the events that arrive within a short time.
+    async fn gather(&mut self, events_max: usize) {
+        let began = Instant::now();
+        while self.bytes() < RESPONSE_BYTES_MAX {
+            let until = match self.waiting.expects_return() {
+                true => began + RETURN_TIME,
+                false if self.waiting.len() < events_max => began + GATHER_TIME,
+                false => break,
+            };
+            let frame = match self.frames.ready() {
+                Some(frame) => frame,
+                None if self.waiting.is_empty() => break,
+                None => tokio::select! {
+                    biased;
+                    frame = self.frames.next_if_open() => match frame {
+                        Some(frame) => frame,
+                        None => break,
+                    },
+                    () = sleep_until(until) => break,
+                },
+            };
+            self.handle_frame(frame);
+        }
     }
 
     /// Releases fetched events that never reached a client. Other consumers get them, and no failure is counted.

@@ -80,6 +80,21 @@ impl Subscription {
         }
     }
 
+    /// Sends every shard an empty claim, and responds once all have.
+    pub(in crate::sessions) fn ping(&mut self, request_id: u64) {
+        self.acks_sent += 1;
+        let key = self.acks_sent;
+        let mut parts = BTreeMap::new();
+        for shard in 0..self.deliveries.shards() {
+            let claim = deliver_request::Frame::Claim(AckFrame { request_id: key, ..AckFrame::default() });
+            if self.deliveries.request(shard, claim, 1) {
+                parts.insert(shard, Vec::new());
+            }
+        }
+        let waiting = PendingAck { request_id, whole: None, bytes: 0, parts, refused: Vec::new(), _memory: None };
+        self.await_shards(key, waiting);
+    }
+
     /// Holds an ack until its shards have responded, and charges its memory.
     pub(super) fn await_shards(&mut self, key: u64, mut waiting: PendingAck) {
         waiting.bytes +=
