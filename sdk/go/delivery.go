@@ -67,7 +67,8 @@ func (d *Delivery) Context() context.Context {
 func (d *Delivery) Ack() error { return d.AckWithResult(nil) }
 
 // AckWithResult acks with a result of at most 4 KiB, for a publisher that waits with [AckHandled]. A larger one fails
-// with [ErrTooLarge]. If a [Handler] returns that error, the event is acked without a result.
+// with [ErrTooLarge]. If a [Handler] returns that error, the event is acked without a result, or dead-lettered
+// if its group keeps results.
 func (d *Delivery) AckWithResult(result []byte) error {
 	if len(result) > resultBytesMax {
 		failure := newError(ErrTooLarge, RetryNever, "the result has %d bytes; shrink it to %d", len(result), resultBytesMax)

@@ -60,13 +60,25 @@ func (c *Consumer) Handle(ctx context.Context, handler Handler) error {
 			delivery := deliveries[0]
 			err := handler(ctx, delivery)
 			if err != nil && errors.Is(err, oversizedResult{delivery}) {
-				// The handler has done its work, and a retry would produce the same result.
-				c.client.config.logger.Warn("weft: acking an event without its result", append(delivery.logAttributes(), "error", err)...)
-				return nil
+				return c.dropResult(delivery, err)
 			}
 			return err
 		},
 	})
+}
+
+// dropResult ends a job whose result is too large. The handler has done its work, and a retry would fail again.
+func (c *Consumer) dropResult(delivery *Delivery, cause error) error {
+	c.mu.Lock()
+	isKept := delivery.subscription.keepsResults
+	c.mu.Unlock()
+	attributes := append(delivery.logAttributes(), "error", cause)
+	if isKept {
+		c.client.config.logger.Warn("weft: dead-lettering an event whose result cannot be kept", attributes...)
+		return delivery.Park("the handler's result cannot be kept: " + cause.Error())
+	}
+	c.client.config.logger.Warn("weft: acking an event without its result", attributes...)
+	return nil
 }
 
 func (c *Consumer) rejectNilHandler() error {

@@ -49,6 +49,7 @@ type subscription struct {
 	leaving     bool
 	// maxDeliveries is the delivery limit of the group, or 0.
 	maxDeliveries uint32
+	keepsResults  bool
 	isGroupPaused bool
 	// window is the size of the node's window.
 	window int

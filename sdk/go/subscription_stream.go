@@ -146,6 +146,7 @@ func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStre
 		s.isGroupPaused = stream.first.GetOpened().GetGroup().GetSettings().GetPaused()
 		stream.activity.keepsConnection.Store(true)
 		s.maxDeliveries = stream.first.GetOpened().GetGroup().GetSettings().GetMaxDeliveries()
+		s.keepsResults = stream.first.GetOpened().GetGroup().GetSettings().GetKeepResultsMs() > 0
 		s.setAckDeadline(stream.first.GetOpened().GetAckDeadlineMs())
 	}
 	return stream, failure
@@ -222,6 +223,7 @@ func (s *subscription) handleResponse(response *weftv1.SubscribeResponse, now ti
 	case *weftv1.SubscribeResponse_Settings:
 		if group := frame.Settings.Group; group != nil {
 			s.maxDeliveries = group.GetSettings().GetMaxDeliveries()
+			s.keepsResults = group.GetSettings().GetKeepResultsMs() > 0
 			s.isGroupPaused = group.GetSettings().GetPaused()
 			s.setAckDeadline(group.AckDeadlineMs)
 		}

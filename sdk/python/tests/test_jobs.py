@@ -16,7 +16,7 @@ from weft._consumer_state import ConsumerState
 from weft._delivery import describe_failure
 from weft._prefetch import TURN_S, Prefetch
 from weft.blocking._subscribers import _HandlerThreads
-from weft.testing import FakeDelivery
+from weft.testing import DevCluster, FakeDelivery
 from weft.v1.events_pb2 import JOB_STATE_DONE, JOB_STATE_WAITING, DeliveryFrame
 from weft.v1.schedules_pb2 import TICKET_STATE_CANCELLED, TICKET_STATE_WAITING
 
@@ -204,6 +204,20 @@ def test_a_blocking_client_follows_a_job(blocking_client: weft.blocking.Client) 
         consumer.receive(60).ack("12 pages")
     assert job.wait().result == b"12 pages"
     assert blocking_client.job_with_id("reports", "work", "report-7").cancel().state == JOB_STATE_DONE
+
+
+@pytest.mark.parametrize(("name", "result"), [("large", "x" * 5000), ("dict", {"pages": 12})], ids=["large", "dict"])
+async def test_a_result_that_cannot_be_kept_dead_letters_its_job(
+    cluster: DevCluster, name: str, result: object
+) -> None:
+    async with connect(cluster) as client:
+        await client.create_topic(name, partitions=1)
+        await client.create_group(name, "work", keep_results=60)
+        async with client.consume(name, "work") as consumer:
+            running = asyncio.create_task(consumer.run(lambda _: result))
+            (handled,) = (await client.publish(name, "", ack="handled")).handled
+        await running
+    assert handled.outcome == "PARKED" and "result cannot be kept" in handled.reason
 
 
 def test_a_groups_backoff_is_set_and_changed(blocking_client):

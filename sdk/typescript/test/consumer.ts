@@ -103,6 +103,21 @@ test("a hung handler is nacked and replaced, and its event waits for it", async 
     await client.close({ timeoutMs: 600_000 });
 });
 
+test("a group that keeps results gets a returned one, or a dead letter", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const results = ["x".repeat(5000), { pages: 12 }, "12 pages"];
+    void client.consume("orders", { group: "billing" }, ({ offset }) => results[Number(offset)]);
+    const stream = await acceptSubscriber(node, {}, { group: { settings: { keepResultsMs: 60_000 } } });
+    stream.deliver(["a", "b", "c"]);
+    for (const frame of [await stream.readFrame(), await stream.readFrame()]) {
+        assert.ok(frame.case === "nack" && frame.value.park && frame.value.reason.includes("cannot be kept"));
+    }
+    const frame = await stream.readFrame();
+    assert.ok(frame.case === "ack" && Buffer.from(frame.value.result).toString() === "12 pages");
+    stream.call.write({ frame: { case: "ack", value: { requestId: frame.value.requestId } } });
+});
+
 test("too many hung handlers end the consumer", async (context) => {
     const node = await FakeNode.start(context);
     const client = await node.connect(context);

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Suite;
-use super::driver::{DriverClient, Operation, directed, encoded, event, position};
+use super::driver::{DriverClient, Language, Operation, directed, encoded, event, position};
 
 /// Returns the arguments that name the job of a receipt.
 fn job_of(topic: &str, receipt: &Value) -> Value {
@@ -48,6 +48,20 @@ pub(super) async fn result(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
     ensure!(client.call("describe_job", named("report-7")).await? == done, "the ID names another job");
     expect_state(client.start("cancel_job", named("report-7")), "DONE").await?;
     client.start("describe_job", named("report-8")).fails_with("NOT_FOUND").await?;
+    client.stop(worker).await
+}
+
+/// A job whose result is too large for its group to keep does not read as done.
+pub(super) async fn large_result(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    // A Rust handler returns no result, and gets the error of `ack_with` itself.
+    if client.driver.language == Language::Rust {
+        return Ok(());
+    }
+    let topic = client.create_topic(json!({ "partitions": 1 })).await?;
+    client.call("create_group", json!({ "topic": topic, "group": "g", "keep_results_ms": 60_000 })).await?;
+    let job = job_of(topic, &client.publish(topic, &[directed("a", "result-bytes", "4097")]).await?[0]);
+    let worker = worker(client, topic);
+    expect_state(wait(client, job, 30_000), "PARKED").await?;
     client.stop(worker).await
 }
 

@@ -259,6 +259,7 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     }
     if args.runs(Part::JobStates) {
         suite.each("job-result", report, job_states::result).await;
+        suite.each("unkept", report, job_states::large_result).await;
         suite.each("cancelled", report, job_states::cancellation).await;
         suite.each("postponed", report, job_states::postponement).await;
     }

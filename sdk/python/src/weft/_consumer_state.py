@@ -50,6 +50,7 @@ class ConsumerState:
     def __init__(self, topic: str, on_sendable: Callable[[], None], on_stale: Callable[[list[Delivery]], None]) -> None:
         self.topic = topic
         self.max_deliveries = 0
+        self.keeps_results = False
         self.output_acks = OutputAcks(self._nack_rejected)
         self.late_acks = LateAcks(topic)
         self._on_sendable = on_sendable

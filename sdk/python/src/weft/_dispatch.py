@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from ._arguments import in_range, to_millis
 from ._delivery import Delivery, check_result, describe_failure, describe_position
@@ -259,12 +259,16 @@ def _reject_outputs(result: object) -> None:
 def _ack_with(delivery: Delivery, result: object, may_be_large: bool) -> None:
     _reject_outputs(result)
     encoded = b""
-    if isinstance(result, (bytes, str)) and not delivery._is_answered:
+    is_kept = delivery._state.keeps_results
+    if not delivery._is_answered and (isinstance(result, (bytes, str)) or (is_kept and result is not None)):
         try:
-            encoded = check_result(result)
-        except (WeftError, UnicodeEncodeError) as error:
+            encoded = check_result(cast(bytes | str, result))
+        except (WeftError, TypeError, UnicodeEncodeError) as error:
             # The handler has succeeded, so it must not run again.
-            if not may_be_large:
+            if is_kept:
+                log.warning("dead-lettering %s, whose result cannot be kept: %s", describe_position(delivery), error)
+                delivery.park(f"the handler's result cannot be kept: {error}")
+            elif not may_be_large:
                 log.warning("acking %s without the handler's result: %s", describe_position(delivery), error)
     delivery.ack(encoded)
 

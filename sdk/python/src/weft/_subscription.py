@@ -165,6 +165,7 @@ class Subscription:
             self._request.topic_id = opened.topic.id
             self._set_ack_deadline(opened.ack_deadline_ms / 1000)
             self.state.max_deliveries = opened.group.settings.max_deliveries
+            self.state.keeps_results = opened.group.settings.keep_results_ms > 0
             self._is_group_paused = opened.group.settings.paused
             self._window = self._request.window
             self._is_streaming = True
@@ -201,6 +202,7 @@ class Subscription:
         elif kind == "settings" and response.settings.group.ack_deadline_ms:
             self._set_ack_deadline(response.settings.group.ack_deadline_ms / 1000)
             self.state.max_deliveries = response.settings.group.settings.max_deliveries
+            self.state.keeps_results = response.settings.group.settings.keep_results_ms > 0
             self._connection.log_warnings(response.settings.warnings)
             self._is_group_paused = response.settings.group.settings.paused
             self._settings_changed.notify()

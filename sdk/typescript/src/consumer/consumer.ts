@@ -1,14 +1,24 @@
 import { Deferred, ignore, onAbort, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import { pollUntil, type ReceiveOptions, type WaitOptions, withDeadline } from "../deadline.js";
-import { checkInteger, checkName, checkOptions, choose, closedError, invalidArgument, WeftError } from "../errors.js";
+import {
+    checkInteger,
+    checkName,
+    checkOptions,
+    choose,
+    closedError,
+    invalidArgument,
+    messageOf,
+    WeftError,
+} from "../errors.js";
+import type { Bytes } from "../event.js";
 import { StartAt } from "../generated/weft/v1/events_pb.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "../lifecycle.js";
 import { describeThrown } from "../logging.js";
 import { errorTypeOf } from "../metrics.js";
 import type { Serializer } from "../serializer.js";
 import { runInTrace } from "../tracing.js";
-import type { Delivery, HeldDelivery } from "./delivery.js";
+import { type Delivery, type HeldDelivery, resultBytes } from "./delivery.js";
 import { HandlerMarker, SELF_CLOSE_GRACE_MS } from "./handler-marker.js";
 import {
     type BatchHandler,
@@ -73,6 +83,7 @@ type Batch = [HeldDelivery, ...HeldDelivery[]];
 /** A handler with the size of its batches. A handler of single deliveries has batches of one. */
 interface Runner extends Required<BatchOptions> {
     call(batch: Batch): unknown;
+    returnsResult?: boolean;
 }
 
 /**
@@ -185,7 +196,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         const tracing = this.connection.settings.openTelemetry;
         const call = ([delivery]: Batch) =>
             tracing ? runInTrace(tracing, delivery.headers, () => handler(delivery)) : handler(delivery);
-        await this.start({ call, maxEvents: 1, maxWaitMs: 0 });
+        await this.start({ call, maxEvents: 1, maxWaitMs: 0, returnsResult: true });
     }
 
     /**
@@ -521,7 +532,8 @@ export class Consumer implements AsyncIterable<Delivery> {
         const { topic, startedAt = 0 } = batch[0];
         let errorType: string | undefined;
         try {
-            await runner.call(batch);
+            const result = await runner.call(batch);
+            if (result != null && runner.returnsResult && batch[0].awaitsResult) this.ackWithResult(batch[0], result);
             for (const delivery of batch) delivery.ack();
         } catch (error) {
             errorType = errorTypeOf(error);
@@ -534,6 +546,17 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.prefetch.onFinished(batch.length, performance.now() - startedAt, this.concurrency);
         this.dispatch();
     });
+
+    /** The handler has succeeded, so a result that cannot be kept must not make it run again. */
+    private ackWithResult(delivery: HeldDelivery, result: unknown): void {
+        try {
+            delivery.ack(resultBytes(result as Bytes));
+        } catch (error) {
+            const reason = `the handler's result cannot be kept: ${messageOf(error)}`;
+            this.connection.warn(`dead-lettering ${delivery.position}: ${reason}`);
+            delivery.park(reason);
+        }
+    }
 
     /** Nacks a batch whose handler has failed, or runs its halves if it may hold a poison event. */
     private async settleFailed(runner: Runner, batch: Batch, error: unknown): Promise<void> {

@@ -66,6 +66,7 @@ export interface Delivery extends StoredEvent {
 export interface DeliverySource {
     /** The delivery limit of the group, or 0. */
     readonly maxDeliveries: number;
+    readonly keepsResults?: boolean;
     warnOfUnknown(kind: OptionsKind, options: unknown): void;
     ack(delivery: HeldDelivery, content: AckContent): void;
     /** Receives the ack of a stale delivery whose job has finished without knowing that. */
@@ -114,6 +115,11 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     /** Whether a nack for another event's fault could dead-letter this one, or repeat without end. */
     get mustFailAlone(): boolean {
         return this.attempt > 1 || this.#source.maxDeliveries === 1;
+    }
+
+    /** Whether the group keeps results, and this delivery can still get one. */
+    get awaitsResult(): boolean {
+        return this.state === "held" && this.#source.keepsResults === true;
     }
 
     get signal(): AbortSignal {
@@ -186,7 +192,7 @@ function contentOf(given: Bytes | PublishingAck | undefined, source: DeliverySou
     return { result: resultBytes(given.result), publish: given.publish };
 }
 
-function resultBytes(result: Bytes | undefined): Uint8Array | undefined {
+export function resultBytes(result: Bytes | undefined): Uint8Array | undefined {
     if (result === undefined) return undefined;
     const bytes = Buffer.from(checkBytes("result", result));
     if (bytes.length <= RESULT_BYTES_MAX) return bytes;

@@ -9,7 +9,10 @@ import type { Delivery } from "./delivery.js";
 const REASON_BYTES_MAX = 1024;
 const LIBRARY_PATH = /^node:|[\\/]node_modules[\\/]/;
 
-/** Processes one delivery. Returning acks it and throwing nacks it, unless the handler has settled it itself. */
+/**
+ * Processes one delivery. Returning acks it and throwing nacks it, unless the handler has settled it itself. If the
+ * group keeps results, returned text or bytes of at most 4 KiB are the result, and other values dead-letter the job.
+ */
 export type Handler = (delivery: Delivery) => unknown;
 
 /** Like a {@link Handler}, but also receives the event's decoded value. */

@@ -65,6 +65,7 @@ interface PartitionState {
 /** A group's stream for one topic. It reconnects, extends deadlines and detects stale deliveries. */
 export class Subscription implements DeliverySource {
     maxDeliveries = 0;
+    keepsResults = false;
     private readonly stopping = new AbortController();
     private readonly partitions = new Map<number, PartitionState>();
     private readonly outputAcks = new OutputAcks((range, error) => this.nackRejected(range, error));
@@ -275,11 +276,13 @@ export class Subscription implements DeliverySource {
             if (this.call) this.call.activity.keepsConnection = true;
             this.topicId = frame.value.topic?.id ?? 0;
             this.maxDeliveries = frame.value.group?.settings?.maxDeliveries ?? 0;
+            this.keepsResults = Boolean(frame.value.group?.settings?.keepResultsMs);
             this.scheduleExtensions(frame.value.ackDeadlineMs);
             this.flushAcks();
             this.opened.resolve();
         } else if (frame.case === "settings" && frame.value.group) {
             this.maxDeliveries = frame.value.group.settings?.maxDeliveries ?? 0;
+            this.keepsResults = Boolean(frame.value.group.settings?.keepResultsMs);
             this.isGroupPaused = frame.value.group.settings?.paused ?? false;
             frame.value.warnings.forEach(this.connection.warnOnce);
             this.scheduleExtensions(frame.value.group.ackDeadlineMs);

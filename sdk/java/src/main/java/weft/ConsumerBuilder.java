@@ -216,8 +216,13 @@ public final class ConsumerBuilder {
         throw error;
       }
       // The handler has done its work, and a retry would produce the same result.
-      EventLoop.LOG.log(
-          Level.WARNING, "acking " + delivery + " without its result: " + error.detail());
+      if (delivery.stream.keepsResults) {
+        EventLoop.LOG.log(Level.WARNING, "dead-lettering " + delivery + ": " + error.detail());
+        delivery.park("the handler's result cannot be kept: " + error.detail());
+      } else {
+        EventLoop.LOG.log(
+            Level.WARNING, "acking " + delivery + " without its result: " + error.detail());
+      }
     } finally {
       restoreContext.run();
     }

@@ -59,6 +59,8 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   /** The delivery limit of the group, or 0. Any thread may read it. */
   volatile int maxDeliveries;
 
+  volatile boolean keepsResults;
+
   boolean isGroupPaused;
 
   /** The number of held deliveries that the application has. The table's lock guards it. */
@@ -157,6 +159,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
       case CANCELLED -> table.onCancelled(this, response.getCancelled());
       case SETTINGS -> {
         maxDeliveries = response.getSettings().getGroup().getSettings().getMaxDeliveries();
+        keepsResults = response.getSettings().getGroup().getSettings().getKeepResultsMs() != 0;
         isGroupPaused = response.getSettings().getGroup().getSettings().getPaused();
         connections.logWarnings(response.getSettings().getWarningsList());
         scheduleExtensions(response.getSettings().getGroup().getAckDeadlineMs());
@@ -176,6 +179,7 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     topicId = response.getTopic().getId();
     groupId = response.getGroup().getId();
     maxDeliveries = response.getGroup().getSettings().getMaxDeliveries();
+    keepsResults = response.getGroup().getSettings().getKeepResultsMs() != 0;
     isGroupPaused = response.getGroup().getSettings().getPaused();
     connections.logWarnings(response.getWarningsList());
     EventLoop.cancel(abandonTimer);

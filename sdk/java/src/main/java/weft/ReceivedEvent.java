@@ -125,7 +125,8 @@ public final class ReceivedEvent {
    * Acks the event with a result for a publisher that waits with {@link AckLevel#HANDLED}.
    *
    * @throws WeftException {@code TOO_LARGE} if the result exceeds 4 KiB. If a handler lets this
-   *     exception escape, the event is acked without a result.
+   *     exception escape, the event is acked without a result, or dead-lettered if its group
+   *     keeps results.
    */
   public CompletableFuture<Void> ack(byte[] result) {
     if (result.length > RESULT_BYTES_MAX) {
