@@ -119,7 +119,13 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str) -> Resul
     if from.offset.is_some() && from.partition.is_none() {
         return Err(PageError::invalid("An offset requires a partition. Enter both"));
     }
-    let described = console.backend().topic(query.namespace(), topic).await?;
+    let namespace = query.namespace();
+    let described = console.backend().topic(namespace, topic).await?;
+    // An empty topic is not read below, but the viewer still needs the permission.
+    console
+        .backend()
+        .browse(BrowseRequest { namespace, topic, from: BrowseStart::Offsets([].into()), each: 0 })
+        .await?;
     let mut partitions = described.partitions;
     let count = partitions.len();
     partitions.retain(|it| from.partition.is_none_or(|only| it.partition == only));
