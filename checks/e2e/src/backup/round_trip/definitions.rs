@@ -19,7 +19,8 @@ const DAY_MS: u32 = 24 * 3_600_000;
 
 /// Creates a schedule that ticks while the rest of the state is built, and returns its name.
 pub(super) async fn start_ticking(site: &Site) -> Result<&'static str> {
-    site.client.topics().create(TICKS, 3).await?;
+    // The default deduplication window can end while the check runs.
+    site.client.topics().create_with(TICKS, 3, 0, Duration::from_millis(DAY_MS.into())).await?;
     let when = Some(When::EveryMs(1_000));
     let event = Some(weft_sdk::event("clock", "tick"));
     let schedule = Schedule { name: "ticking".into(), topic: TICKS.into(), when, event, ..Schedule::default() };
