@@ -94,7 +94,7 @@ pub async fn loss_warnings(location: &BackupLocation, backup: &str) -> Result<Ve
 
 fn describe_losses(head: &BackupSummary, manifest: &Manifest) -> Vec<String> {
     let losses = manifest.topics.iter().flat_map(Topic::losses).map(|loss| format!("backup {} lacks {loss}", head.id));
-    losses.chain(head.retirement_warning()).collect()
+    losses.chain(head.retirement_warning()).chain(manifest.standby_warning(&head.id)).collect()
 }
 
 /// The objects to check. One that several backups share is read once.

@@ -279,6 +279,14 @@ impl Manifest {
         (head, format!("{line}\n{body}\n").into_bytes())
     }
 
+    /// Returns a warning if a mirror was writing topics of the backup `id`.
+    pub(crate) fn standby_warning(&self, id: &str) -> Option<String> {
+        let mirror = self.topics.iter().find_map(|topic| topic.settings.get("mirror"))?;
+        Some(format!(
+            "backup {id} is of a standby, and lacks the groups, delayed events, schedules, handlers and services of mirror {mirror}"
+        ))
+    }
+
     /// Returns the oldest format that holds this manifest. A role that lost `methods` or `trial` would permit more than before.
     fn format(&self) -> u32 {
         let any_has = |messages: &[Value], field: &str| messages.iter().any(|message| message.get(field).is_some());

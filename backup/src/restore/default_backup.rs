@@ -1,15 +1,39 @@
 //! Chooses the backup of a restore that names none.
 
+use super::RestoreOptions;
 use super::until::backups_before;
 use crate::error::Error;
 use crate::format::manifest::BackupSummary;
+use crate::store::location::{BackupLocation, list_backups};
 
-/// Returns the ID of the newest of `backups`, which are ordered by age, or of the newest before `until_ms`.
+/// Returns the ID of the newest backup. Unless topics are named, a backup of selected topics is chosen only if there is no full one.
+///
+/// # Errors
+/// `Refused` if that backup is of a standby. See also [`candidates`].
+pub(super) async fn default_backup(location: &BackupLocation, options: &RestoreOptions) -> Result<String, Error> {
+    let mut chosen = None;
+    for head in candidates(list_backups(location).await?, options.until_ms)?.into_iter().rev() {
+        let (_, manifest) = location.manifest(&head.id).await?;
+        let is_sufficient = manifest.cluster.is_some() || !options.topics.is_empty();
+        if is_sufficient || chosen.is_none() {
+            chosen = Some((manifest.standby_warning(&head.id), head.id));
+        }
+        if is_sufficient {
+            break;
+        }
+    }
+    match chosen.unwrap_or_default() {
+        (Some(warning), _) => Err(Error::Refused(format!("{warning}; choose a backup with --backup"))),
+        (None, id) => Ok(id),
+    }
+}
+
+/// Returns `backups`, which are ordered by age, or those before `until_ms`.
 ///
 /// # Errors
 /// `Refused` if the backups are from several clusters, because the newest can be from staging or from an empty replacement. Also if
 /// their cluster has been replaced, because its successor has the newer data.
-pub(super) fn default_backup(mut backups: Vec<BackupSummary>, until_ms: Option<i64>) -> Result<String, Error> {
+fn candidates(backups: Vec<BackupSummary>, until_ms: Option<i64>) -> Result<Vec<BackupSummary>, Error> {
     if let Some(newest) = backups.last()
         && let Some(other) = backups.iter().rfind(|backup| backup.cluster != newest.cluster)
     {
@@ -24,10 +48,10 @@ pub(super) fn default_backup(mut backups: Vec<BackupSummary>, until_ms: Option<i
             "{warning}; restore a backup of that cluster, or choose one with --backup"
         )));
     }
-    if let Some(until_ms) = until_ms {
-        backups = backups_before(backups, until_ms)?;
+    match until_ms {
+        Some(until_ms) => backups_before(backups, until_ms),
+        None => Ok(backups),
     }
-    Ok(backups.pop().map(|newest| newest.id).unwrap_or_default())
 }
 
 fn describe(backup: &BackupSummary) -> String {

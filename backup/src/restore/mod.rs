@@ -68,6 +68,8 @@ pub struct RestoreOptions {
     pub apply_retention: bool,
     /// Omits the backup's tokens, users, durable calls and the URLs of webhooks.
     pub no_credentials: bool,
+    /// Permits a full restore into the backup's source, a standby, or a cluster with other topics.
+    pub allows_own_topics: bool,
     /// Leaves handlers, schedules and queued calls paused. Has no effect on copies, which get none of them.
     pub paused: bool,
 }

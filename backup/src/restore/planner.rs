@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_common::call_topics::holds_calls;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
@@ -80,6 +81,9 @@ impl RestorePlan {
             targets.push(TopicRestore { client, name, source, directory, settings, source_id, method, exists: false });
         }
         let present = if method == Method::Exact { Some(topic_names(client).await?) } else { None };
+        if cluster.is_some() && !options.allows_own_topics {
+            check_unused(client, &status, &head.cluster, &targets).await?;
+        }
         let checks = targets.iter().map(|target| {
             let may_exist = present.as_ref().is_none_or(|present| present.contains(&target.full_name()));
             check_target(target, location, &identity, options.append, may_exist)
@@ -158,6 +162,36 @@ async fn topic_names(client: &Client) -> Result<BTreeSet<String>, Error> {
     Ok(topics.iter().map(|topic| format!("{}/{}", topic.namespace, topic.name)).collect())
 }
 
+/// Checks that a cluster is not in use, because a full restore changes its roles and credentials, and cannot undo that.
+async fn check_unused(
+    client: &Client,
+    status: &v1::ClusterStatus,
+    source_cluster: &str,
+    targets: &[TopicRestore],
+) -> Result<(), Error> {
+    let mut own = topic_names(client).await?;
+    own.remove(&format!("default/{}", status.audit_topic));
+    for target in targets {
+        own.remove(&target.full_name());
+    }
+    // The handlers and services of an earlier attempt can have created these.
+    own.retain(|name| !name.ends_with(".parked") && !holds_calls(name));
+
+    let problem = if format!("{:016x}", status.cluster_id) == source_cluster {
+        "is the backup's source".to_owned()
+    } else if let Some(mirror) = status.mirrors.iter().find(|it| it.phase() != v1::MirrorPhase::Promoted) {
+        format!("is the standby of mirror {}", mirror.name)
+    } else if let Some(name) = own.first() {
+        format!("has its own topics, such as {name}")
+    } else {
+        return Ok(());
+    };
+    Err(Error::Refused(format!(
+        "the cluster {problem}, and a full restore would change its roles and credentials; check --server, restore \
+         single topics with --topic, or pass --allow-own-topics"
+    )))
+}
+
 /// Checks that a topic can be restored. Returns whether it exists already.
 async fn check_target(
     target: &TopicRestore,
@@ -217,6 +251,13 @@ async fn check_existing_topic(
         return Err(Error::Refused(message));
     }
     let topic = &target.settings;
+    // The original may be empty, but a restore would still reset its groups and schedules.
+    if !append && described.topic.as_ref().is_some_and(|it| (it.id, it.created_ms) == (topic.id, topic.created_ms)) {
+        return Err(Error::Refused(format!(
+            "topic {name} is the original that was backed up; check --server, delete the topic, or restore it under \
+             another name with --as or --prefix"
+        )));
+    }
     if described.topic.as_ref().is_some_and(|existing| existing.partitioner != topic.partitioner) {
         return Err(Error::Refused(format!(
             "topic {name} has a different partitioner than in the backup, so keys would be in the wrong partitions; \

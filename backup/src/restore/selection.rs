@@ -11,7 +11,7 @@ use super::default_backup::default_backup;
 use super::until::LaterBackups;
 use crate::error::Error;
 use crate::format::manifest::{BackupSummary, Cluster, Manifest, Topic};
-use crate::store::location::{BackupLocation, list_backups};
+use crate::store::location::BackupLocation;
 
 /// The namespace of the audit topic.
 const AUDIT_NAMESPACE: &str = "default";
@@ -38,7 +38,7 @@ impl Selection {
     ) -> Result<Selection, Error> {
         let backup = match &options.backup {
             Some(id) => id.clone(),
-            None => default_backup(list_backups(location).await?, options.until_ms)?,
+            None => default_backup(location, options).await?,
         };
         let (head, Manifest { mut topics, cluster }) = location.manifest(&backup).await?;
 

@@ -66,6 +66,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             no_verify,
             no_retention,
             apply_retention,
+            allow_own_topics,
             no_credentials,
         } => {
             if name.is_some() && topics.len() > 1 {
@@ -84,6 +85,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 no_retention,
                 apply_retention,
                 no_credentials,
+                allows_own_topics: allow_own_topics,
                 paused: false,
             };
             // Copies and appended events start nothing.

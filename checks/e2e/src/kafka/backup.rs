@@ -44,5 +44,5 @@ pub(super) async fn restore_other_cluster(jobs: &JobRunner, server: &str) -> Res
         jobs.weft(other, &["backup", "create", "--to", &location]).await.map(drop)
     })
     .await?;
-    jobs.weft(server, &["backup", "restore", "--from", &location, "--takeover"]).await.map(drop)
+    jobs.weft(server, &["backup", "restore", "--from", &location, "--takeover", "--allow-own-topics"]).await.map(drop)
 }

@@ -145,7 +145,7 @@ Examples:
         from: String,
         #[command(flatten)]
         key: BackupKeyArgs,
-        /// ID of the backup to restore. Default: the newest, or with --until the newest before that time.
+        /// ID of the backup to restore. Default: the newest full one, or with --until the newest before that time.
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
         /// Restore the events that were stored up to this time, such as 2026-12-20T14:29:00Z. It needs a backup before and
@@ -185,6 +185,9 @@ Examples:
         /// get no limits of age, size or acks.
         #[arg(long, conflicts_with_all = ["append", "no_retention"])]
         apply_retention: bool,
+        /// Restore roles and credentials although the cluster has its own topics, is a standby, or is the backup's source.
+        #[arg(long)]
+        allow_own_topics: bool,
         /// Do not restore tokens, users, idempotency keys, queued calls or webhooks.
         #[arg(long)]
         no_credentials: bool,

@@ -2,6 +2,7 @@
 
 mod live_producers;
 mod rehearsals;
+mod targets;
 mod until;
 
 use std::sync::Arc;
@@ -97,7 +98,7 @@ fn a_restore_does_not_choose_between_the_backups_of_several_clusters() {
         assert!(into_the_older.is_err_and(|error| error.to_string().contains("choose one with --backup")));
 
         let restore = async |backup| {
-            let options = RestoreOptions { backup, ..RestoreOptions::default() };
+            let options = RestoreOptions { backup, allows_own_topics: true, ..RestoreOptions::default() };
             restore(&sites.standby.client, &location, &options).await
         };
         let error = restore(None).await.expect_err("the choice is not clear");

@@ -147,7 +147,7 @@ fn new_records_do_not_reuse_the_offsets_of_aborted_ones() {
             let location = BackupLocation::in_memory();
             back_up(&client, &location).await?;
             client.topics().delete(LEDGER).await?;
-            let options = RestoreOptions::default();
+            let options = RestoreOptions { allows_own_topics: true, ..RestoreOptions::default() };
             Box::pin(weft_backup::restore(&client, &location, &options, Arc::new(|_| ()))).await?;
         }
 
