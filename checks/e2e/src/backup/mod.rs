@@ -199,7 +199,7 @@ async fn restore(
     report.check(copied == was.events[ORDERS], || "a topic in another namespace has other events".to_owned());
 
     dataset::publish(&client, ORDERS, 0..1).await?;
-    let refused = BackupCommand::start(&nodes, &arguments)?
+    let refused = BackupCommand::start(&nodes, &[&arguments[..], &["--allow-own-topics"]].concat())?
         .json()
         .err()
         .context("the restore wrote into a topic with other events")?;
