@@ -16,6 +16,7 @@ use super::round_result::{CompletedCut, RoundResult};
 use super::session::MirrorSession;
 use super::switch_checks::{check_can_begin, check_can_promote, check_is_repetition};
 use super::target_checks::check_target;
+use super::weft_source::SOURCE_RETIRED;
 use super::{
     MirrorHandle, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, fence, producers, promote, rejoin,
 };
@@ -42,7 +43,8 @@ pub async fn run(target: &Client, source: &mut impl MirrorSource, options: &Mirr
     let outcome = options.stop.run_until_cancelled(Box::pin(process.follow(source))).await.unwrap_or(Ok(()));
 
     if process.reports.take().is_some() {
-        let problem = outcome.as_ref().err().map(Error::to_string).unwrap_or_default();
+        let cause = || outcome.as_ref().err().map(Error::to_string).unwrap_or_default();
+        let problem = process.retirement().unwrap_or_else(cause);
         let report = MirrorReport { problem, is_stopped: true, ..MirrorReport::default() };
         // If this fails, the standby notices the missing reports.
         let _ = timeout(REPORT_INTERVAL, process.mirror.change(Change::Report(report))).await;
@@ -378,10 +380,15 @@ impl<'a> MirrorProcess<'a> {
         match &error {
             Error::Stopped(_) => return Err(error),
             Error::Cluster(cause) if self.reports.is_none() && cause.retry() == Retry::Never => return Err(error),
-            _ => self.set_problem(error.to_string()),
+            _ => self.set_problem(self.retirement().unwrap_or_else(|| error.to_string())),
         }
         sleep(RETRY_PAUSE).await;
         Ok(())
+    }
+
+    /// Returns the problem of a retired source. Only a successful round ends it, because a takeover checks it without the source.
+    fn retirement(&self) -> Option<String> {
+        Some(self.problem.borrow().clone()).filter(|problem| problem.starts_with(SOURCE_RETIRED))
     }
 
     fn set_problem(&self, problem: String) {

@@ -13,7 +13,7 @@ use super::checkpoint::TopicCheckpoint;
 use super::comparison::{self, ComparedCounts};
 use super::redirect::RedirectedClients;
 use super::standby::full_name;
-use super::weft_source::IDENTITY_PREFIX;
+use super::weft_source::{IDENTITY_PREFIX, SOURCE_RETIRED};
 use super::{
     Checkpoint, MirrorHandle, MirrorOptions, Standby, checkpoint_log, definitions, deleted_topics, group_ids,
     producers, rejoin,
@@ -37,7 +37,7 @@ const ATTEMPTS_MAX: usize = 3;
 pub struct PromoteOptions {
     /// Keeps the events that were copied after the last cut. Groups then repeat the work that produced some of them.
     pub keep_later_events: bool,
-    /// Finishes even if the standby rejects some definitions.
+    /// Finishes even if the standby rejects some definitions, or another cluster has taken over from the source.
     pub force: bool,
     /// Promotes the newest cut even if it is partial. The topics that it lacks keep all copied events, and their older groups.
     pub partial: bool,
@@ -106,6 +106,12 @@ pub async fn promote(target: &Client, name: &str, options: PromoteOptions) -> Re
     };
     let mirror = MirrorHandle::new(target, name);
     let status = mirror.status().await?.unwrap_or_default();
+    if options.fence && !options.force && status.problem.starts_with(SOURCE_RETIRED) {
+        return Err(Error::Refused(format!(
+            "a takeover would make a second cluster writable: {}; pass --force only if that cluster is lost",
+            status.problem
+        )));
+    }
     let is_weft = status.source.starts_with(IDENTITY_PREFIX);
     // An interrupted switch has sealed its source, and a fence would keep that from becoming a standby.
     let is_sealed = (status.phase(), status.promotion()) == (MirrorPhase::Promoting, MirrorPromotion::Planned);

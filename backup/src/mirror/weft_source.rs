@@ -24,6 +24,8 @@ use crate::source::definitions::TopicSnapshot;
 use crate::source::retention_hold::RetentionHold;
 
 pub(super) const IDENTITY_PREFIX: &str = "weft:";
+/// The beginning of a mirror's problem while its source is known to have a successor.
+pub(super) const SOURCE_RETIRED: &str = "the source is retired";
 const STILL_WRITABLE: &str = "a shard of the source still accepts writes";
 
 /// Copies all topics and definitions of a cluster.
@@ -101,6 +103,12 @@ impl MirrorSource for WeftSource {
     }
 
     async fn resume_writes(&mut self, switch: Option<&SwitchId>) -> Result<(), Error> {
+        // Without a switch's ID, nothing else shows that this is the intended cluster.
+        if switch.is_none() && !is_read_only(&self.client).await? {
+            return Err(Error::Refused(
+                "no switch has stopped this cluster, so nothing was cancelled; check --from".into(),
+            ));
+        }
         self.is_stopped = false;
         Ok(api::set_write_mode(&self.client, WriteMode::Unspecified, switch).await?)
     }
@@ -169,7 +177,7 @@ impl WeftSource {
         // A cut of a retired source would look current, although the source receives nothing.
         if let Some(redirect) = &definitions.redirect {
             return Err(Error::Refused(format!(
-                "the source is retired; mirror cluster {:016x} at {}, which has taken over",
+                "{SOURCE_RETIRED}; mirror cluster {:016x} at {}, which has taken over",
                 redirect.cluster_id,
                 redirect.client_addresses.join(",")
             )));

@@ -72,7 +72,7 @@ pub enum Mirror {
         partial: bool,
         #[command(flatten)]
         purpose: RecoveryPurpose,
-        /// Finish even if some groups or other definitions cannot be restored.
+        /// Finish even if some definitions cannot be restored, or another cluster has taken over from the source.
         #[arg(long)]
         force: bool,
     },

@@ -27,11 +27,12 @@ pub(super) fn show(mirrors: &[MirrorStatus], check: bool, output: &mut Output) -
 }
 
 fn is_healthy(mirror: &MirrorStatus) -> bool {
-    let lacks_new_topics =
-        mirror.round.as_ref().is_some_and(|it| it.partial_checkpoint.is_none() && it.topics_missing > 0);
+    // A reversed standby has a checkpoint before its first round, and a cut from Kafka can lack new topics.
+    let has_copied_all =
+        mirror.round.as_ref().is_some_and(|it| it.partial_checkpoint.is_some() || it.topics_missing == 0);
     match mirror.phase() {
         MirrorPhase::Promoted => mirror.fence() != MirrorFence::Pending,
-        _ => mirror.running && mirror.problem.is_empty() && mirror.checkpoint.is_some() && !lacks_new_topics,
+        _ => mirror.running && mirror.problem.is_empty() && mirror.checkpoint.is_some() && has_copied_all,
     }
 }
 

@@ -8,12 +8,13 @@ mod until;
 use std::sync::Arc;
 
 use tokio::time::sleep;
+use weft_backup::mirror::{self, PromoteOptions};
 use weft_backup::{BackupLocation, Error, RestoreOptions, RestoreReport};
 use weft_proto::v1::ConfigureTopicRequest;
 use weft_sdk::{Client, ErrorCode, Retention};
 use weft_sim::workload::queries::create_topic;
 
-use super::{Sites, SourceProtocol, now_ms, plan, run, run_plan, spawn_mirror};
+use super::{NAME, Sites, SourceProtocol, now_ms, plan, run, run_plan, spawn_mirror};
 use crate::backups::back_up;
 use crate::scenarios::ms;
 
@@ -70,6 +71,9 @@ fn copies_of_a_retired_cluster_do_not_look_current() {
         let mirror = other.client.cluster().status().await?.mirrors.remove(0);
         assert!(mirror.lag_ms > 9_000 && mirror.problem.contains(&successor), "{mirror:?}");
         second_mirror.abort();
+        let takeover = PromoteOptions { fence: true, ..PromoteOptions::default() };
+        let error = mirror::promote(&other.client, NAME, takeover).await.expect_err("the successor is writable");
+        assert!(error.to_string().contains(&successor), "{error}");
 
         let report = back_up(retired, &location).await?;
         assert!(report.is_incomplete && report.head.successor.as_ref() == Some(&successor), "{report:?}");

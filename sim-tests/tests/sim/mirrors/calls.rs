@@ -2,7 +2,7 @@
 
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
-use weft_proto::v1::{SetWriteModeRequest, WriteMode};
+use weft_proto::v1::{SetWriteModeRequest, SwitchId, WriteMode};
 use weft_sdk::calls::CallState;
 use weft_sdk::{ErrorCode, GroupSettings, StartAt};
 use weft_sim::plan::Fault;
@@ -149,7 +149,17 @@ fn a_call_that_starts_late_cancels_the_switch() {
             let reset = SetWriteModeRequest::default();
             let outcome = backups.call("reset", reset, |mut rpc, reset| async move { rpc.set_write_mode(reset).await });
             outcome.await.expect("the mode is reset");
-            call(source, slow(1, 1_500)).await
+            let drain_again = async {
+                sleep(ms(200)).await;
+                let mirror = sites.status().await.expect("a mirror");
+                let standby_cluster_id = sites.standby.client.cluster().status().await.expect("a status").cluster_id;
+                let switch_id = Some(SwitchId { standby_cluster_id, mirror: mirror.name, epoch: mirror.epoch });
+                let drain = SetWriteModeRequest { mode: WriteMode::Draining.into(), switch_id, ..Default::default() };
+                let outcome =
+                    backups.call("drain", drain, |mut rpc, drain| async move { rpc.set_write_mode(drain).await });
+                outcome.await.expect("the switch continues");
+            };
+            tokio::join!(call(source, slow(1, 1_500)), drain_again).0
         };
         let (outcome, response) = tokio::join!(sites.switch(), late);
         let error = outcome.expect_err("the call would lose its response").to_string();

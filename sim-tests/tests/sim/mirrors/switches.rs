@@ -1,7 +1,7 @@
 //! Planned switches, and their cancellation.
 
 use tokio::time::{sleep, timeout};
-use weft_backup::mirror::{self, MirrorOptions, RedirectedClients};
+use weft_backup::mirror::{self, MirrorOptions, MirrorSource, RedirectedClients, WeftSource};
 use weft_proto::v1::schedule::When;
 use weft_proto::v1::{CatchUp, Schedule, WriteMode};
 use weft_sdk::{Ack, Event, GroupSettings, StartAt};
@@ -179,6 +179,8 @@ fn a_sealed_source_resumes_only_after_the_standby_has_cancelled_the_killed_switc
             () = until_mode(&sites, WriteMode::Sealed) => {}
             outcome = sites.switch() => panic!("the switch ended early: {outcome:?}"),
         }
+        let mut mistaken = WeftSource::new(standby.client.clone(), &[], options().on_notice);
+        mistaken.resume_writes(None).await.expect_err("no switch has stopped the standby");
         sleep(ms(31_000)).await;
         assert_eq!(source.client.cluster().status().await?.write_mode(), WriteMode::Sealed);
 
