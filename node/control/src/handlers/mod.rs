@@ -12,6 +12,7 @@ mod pauses;
 mod pending;
 mod push;
 mod thrift;
+mod timeouts;
 mod token;
 mod validation;
 mod webhook;

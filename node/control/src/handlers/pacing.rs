@@ -13,6 +13,8 @@ use tokio::time::Instant;
 use weft_cluster_base::ids::GroupId;
 use weft_cluster_routing::durable::{AdaptiveConcurrency, CallTicket};
 
+use super::timeouts::{TimedCall, TimeoutGuard};
+
 type SharedState = watch::Sender<PacerState>;
 
 /// The limits of the groups that this node pushes to one callee.
@@ -21,6 +23,7 @@ pub(super) struct GroupPacers(Mutex<BTreeMap<GroupId, Weak<SharedState>>>);
 
 struct PacerState {
     concurrency: AdaptiveConcurrency,
+    guard: TimeoutGuard,
     /// The shards that wait for the limit, ordered by the number of their last call.
     line: BTreeSet<(u64, u32)>,
     calls: u64,
@@ -41,7 +44,7 @@ pub(super) struct ShardPacer {
 pub(super) struct PacedCall {
     state: Arc<SharedState>,
     ticket: CallTicket,
-    started: Instant,
+    call: TimedCall,
     latency: Option<Duration>,
 }
 
@@ -51,7 +54,12 @@ impl GroupPacers {
         groups.retain(|_, state| state.strong_count() > 0);
         let state = groups.get(&group).and_then(Weak::upgrade).unwrap_or_else(|| {
             let concurrency = AdaptiveConcurrency::new(Instant::now().into_std());
-            Arc::new(watch::Sender::new(PacerState { concurrency, line: BTreeSet::new(), calls: 0 }))
+            Arc::new(watch::Sender::new(PacerState {
+                concurrency,
+                guard: TimeoutGuard::default(),
+                line: BTreeSet::new(),
+                calls: 0,
+            }))
         });
         groups.insert(group, Arc::downgrade(&state));
         let changes = state.subscribe();
@@ -68,9 +76,12 @@ impl ShardPacer {
         self.changes.mark_unchanged();
         self.state.send_if_modified(|state| {
             let ahead = state.line.range(..self.position).count();
-            if ahead == 0 || ahead < state.concurrency.free_slots() {
+            let exceeds_limit = state.concurrency.free_slots() == 0;
+            if let Some(until) = state.guard.blocked_until(started, exceeds_limit) {
+                self.retry_at = Some(until);
+            } else if ahead == 0 || ahead < state.concurrency.free_slots() {
                 match state.concurrency.start(started.into_std(), timeout) {
-                    Ok(granted) => ticket = Some(granted),
+                    Ok(granted) => ticket = Some((granted, state.guard.start(started, timeout, exceeds_limit))),
                     Err(retry_at) => self.retry_at = Some(retry_at.into()),
                 }
             }
@@ -84,7 +95,8 @@ impl ShardPacer {
             was_in_line
         });
         self.is_waiting = ticket.is_none();
-        Some(PacedCall { state: self.state.clone(), ticket: ticket?, started, latency: None })
+        let (ticket, call) = ticket?;
+        Some(PacedCall { state: self.state.clone(), ticket, call, latency: None })
     }
 
     /// Lets the other shards pass, because this one has no call to start.
@@ -113,14 +125,17 @@ impl Drop for ShardPacer {
 impl PacedCall {
     /// Ends a call that the handler has run and responded to.
     pub(super) fn responded(mut self) {
-        self.latency = Some(self.started.elapsed());
+        self.latency = Some(self.call.started.elapsed());
     }
 }
 
 impl Drop for PacedCall {
     fn drop(&mut self) {
-        let now = Instant::now().into_std();
-        self.state.send_modify(|state| state.concurrency.finish(now, self.ticket, self.latency));
+        let now = Instant::now();
+        self.state.send_modify(|state| {
+            state.concurrency.finish(now.into_std(), self.ticket, self.latency);
+            state.guard.finish(now, self.call, self.latency.is_some());
+        });
     }
 }
 

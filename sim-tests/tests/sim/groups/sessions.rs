@@ -149,6 +149,31 @@ fn a_websocket_consumer_acks_at_another_node_after_a_planned_stop() {
 }
 
 #[test]
+#[ignore = "for `cargo xtask proof`"]
+fn slow_jobs_at_a_webhook_with_one_worker_are_not_dead_lettered() {
+    run_scenario(plan(4336, ms(200_000), Vec::new()), |shared| async move {
+        let settings = GroupSettings { max_deliveries: Some(3), ..GroupSettings::default() };
+        let client = backlog(&shared, 1, settings, (0..9).map(|key| key.to_string())).await?;
+        // Like a synchronous server, it also runs the requests that have timed out.
+        let free_at = Arc::new(Mutex::new(Instant::now()));
+        bind_webhook(&client, "http", move |_| {
+            let mut free_at = free_at.lock().expect("no holder panics");
+            *free_at = (*free_at).max(Instant::now()) + ms(12_000);
+            let end = *free_at;
+            async move {
+                tokio::time::sleep_until(end).await;
+                Response::builder().status(204)
+            }
+        })
+        .await?;
+        sleep(ms(130_000)).await;
+        until_acked(&client, "http").await;
+        assert!(client.groups().parked(TOPIC, "http", "").await?.events.is_empty());
+        Ok(())
+    });
+}
+
+#[test]
 fn a_backlog_does_not_queue_in_a_webhook_with_two_workers() {
     run_scenario(Plan::calm(4333), |shared| async move {
         let client = backlog(&shared, 1, GroupSettings::default(), (0..100).map(|key| key.to_string())).await?;

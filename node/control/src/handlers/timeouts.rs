@@ -1,0 +1,107 @@
+//! Keeps a group's calls from timing out in a server's queue, which the adaptive limit cannot see because it learns only from responses.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// With a shorter timeout, a few slow jobs in a serial server's queue exceed it.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a timeout limits the concurrency.
+const CEILING_LIFETIME: Duration = Duration::from_secs(600);
+
+/// A call in flight.
+#[derive(Clone, Copy)]
+pub(super) struct TimedCall {
+    pub(super) started: Instant,
+    timeout: Duration,
+    /// The number of calls in flight when it started, including itself.
+    concurrency: u32,
+}
+
+/// Restricts the calls that the adaptive limit would allow.
+#[derive(Default)]
+pub(super) struct TimeoutGuard {
+    in_flight: u32,
+    /// The number of calls that have exceeded the limit since the last response, and when the next may.
+    excess: Option<(u32, Instant)>,
+    /// The most calls in flight after a timeout, and until when.
+    ceiling: Option<(u32, Instant)>,
+    /// The latest start of a call that was responded to.
+    responded_start: Option<Instant>,
+}
+
+impl TimeoutGuard {
+    /// Returns the time until which no call may start, unless one ends.
+    pub(super) fn blocked_until(&self, now: Instant, exceeds_limit: bool) -> Option<Instant> {
+        match (self.ceiling, self.excess) {
+            (Some((calls, until)), _) if self.in_flight >= calls && now < until => Some(until),
+            (_, Some((_, until))) if exceeds_limit && now < until => Some(until),
+            _ => None,
+        }
+    }
+
+    /// Records a call. While a server is silent, the pause between calls beyond the limit doubles.
+    pub(super) fn start(&mut self, now: Instant, timeout: Duration, exceeds_limit: bool) -> TimedCall {
+        self.in_flight += 1;
+        if exceeds_limit && timeout < SHORT_TIMEOUT {
+            let count = self.excess.map_or(1, |(count, _)| count.saturating_add(1));
+            self.excess = Some((count, now + Duration::from_secs(1 << count.min(4))));
+        }
+        TimedCall { started: now, timeout, concurrency: self.in_flight }
+    }
+
+    /// Records the end of a call. A timeout halves the concurrency, unless a later call has overtaken this one: then only its job hangs.
+    pub(super) fn finish(&mut self, now: Instant, call: TimedCall, has_response: bool) {
+        let latency = now - call.started;
+        if has_response {
+            self.excess = None;
+            self.responded_start = self.responded_start.max(Some(call.started));
+            if let Some((calls, _)) = &mut self.ceiling
+                && call.concurrency >= *calls
+                && latency < call.timeout / 2
+            {
+                *calls += 1;
+            }
+        } else if latency >= call.timeout.mul_f64(0.9)
+            && call.concurrency > 1
+            && self.responded_start <= Some(call.started)
+        {
+            self.ceiling = Some(((self.in_flight / 2).max(1), now + CEILING_LIFETIME));
+        }
+        self.in_flight -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(27);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test]
+    async fn a_silent_server_gets_calls_at_doubling_intervals() {
+        let mut guard = TimeoutGuard::default();
+        let mut now = Instant::now();
+        for pause in [2, 4, 8, 16, 16] {
+            guard.start(now, TIMEOUT, true);
+            assert_eq!(
+                (guard.blocked_until(now, true), guard.blocked_until(now, false)),
+                (Some(now + SECOND * pause), None)
+            );
+            now += SECOND * pause;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_timeout_lowers_the_concurrency_unless_its_call_was_overtaken() {
+        for is_overtaken in [false, true] {
+            let mut guard = TimeoutGuard::default();
+            let now = Instant::now();
+            let [_, second, third] = [0, 1, 2].map(|seconds| guard.start(now + SECOND * seconds, TIMEOUT, false));
+            guard.finish(now + SECOND * 3, third, is_overtaken);
+            guard.finish(second.started + TIMEOUT, second, false);
+            assert_eq!(guard.blocked_until(second.started + TIMEOUT, false).is_none(), is_overtaken);
+        }
+    }
+}
