@@ -172,13 +172,15 @@ impl Runbook {
         Ok(())
     }
 
-    /// Tries a switch that must be refused, and change nothing at the primary.
+    /// Tries a switch that must promote nothing, and change nothing at the primary.
     async fn make_mistake(&self, target: &Site, source: &Site, name: &str) -> turmoil::Result {
         self.sites.copy().await;
         let wanted = export(&self.sites.source.client).await?;
         let options = MirrorOptions { name: name.into(), ..options() };
         let mut source = WeftSource::new(source.client.clone(), &[], options.on_notice.clone());
-        Box::pin(mirror::switch(&target.client, &mut source, &options)).await.expect_err("it is a mistake");
+        let outcome = Box::pin(mirror::switch(&target.client, &mut source, &options)).await;
+        // After a reversal, exchanged clusters repeat the switch that is already complete.
+        assert!(outcome.as_ref().ok().is_none_or(|report| report.counts.is_none()), "{outcome:?}");
         self.check_definitions(&wanted).await
     }
 
