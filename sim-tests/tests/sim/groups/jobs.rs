@@ -68,7 +68,7 @@ fn a_job_reports_each_of_its_states() {
         let retrying = job.describe().await?;
         assert_eq!((retrying.state(), retrying.attempts, &*retrying.last_error), (JobState::Retrying, 1, "no font"));
         next().await.handle.ack_with("3 pages")?;
-        let done = client.groups().job_with_id(TOPIC, GROUP, "", "first").wait(HOUR).await?;
+        let done = client.groups().job_with_id(TOPIC, GROUP, "", "first").wait(ms(15_000)).await?;
         assert_eq!((done.state(), done.result), (JobState::Done, Some("3 pages".into())));
         assert_eq!(job.cancel().await?.state(), JobState::Done);
         assert_eq!([state(&filtered).await?, state(&expiring).await?], [JobState::Ended, JobState::Expired]);
@@ -78,20 +78,12 @@ fn a_job_reports_each_of_its_states() {
         assert_eq!(running.cancel().await?.state(), JobState::Cancelled);
         timeout(ms(1_000), delivery.handle.voided()).await?;
 
-        let failing = enqueue(&client, pdf("failing")).await?;
-        let delivery = next().await;
-        delivery.handle.park("broken");
-        assert_eq!(failing.wait(HOUR).await?.state(), JobState::Parked);
-        client.groups().redeliver(TOPIC, GROUP, &[(0, delivery.offset, delivery.offset)]).await?;
-        next().await.handle.ack_confirmed().await?;
-        assert_eq!([state(&failing).await?, state(&running).await?], [JobState::Done, JobState::Cancelled]);
-
         let redriven = enqueue(&client, pdf("redriven")).await?;
         let mut delivery = next().await;
         let end = delivery.offset + 1;
         for _ in 0..2 {
             delivery.handle.park("broken");
-            assert_eq!(redriven.wait(HOUR).await?.state(), JobState::Parked);
+            assert_eq!(redriven.wait(ms(15_000)).await?.state(), JobState::Parked);
             sleep(ms(2_000)).await;
             client.topics().truncate(TOPIC, Some(0), StartAt::Offset(end)).await?;
             client.groups().parked(TOPIC, GROUP, "").await?.retry().await?;
@@ -99,8 +91,16 @@ fn a_job_reports_each_of_its_states() {
             assert_eq!(state(&redriven).await?, JobState::Running, "the copy stands in for its deleted original");
         }
         delivery.handle.ack_with("1 page")?;
-        let done = redriven.wait(HOUR).await?;
+        let done = redriven.wait(ms(15_000)).await?;
         assert_eq!((done.state(), done.result), (JobState::Done, Some("1 page".into())));
+
+        let failing = enqueue(&client, pdf("failing")).await?;
+        let delivery = next().await;
+        delivery.handle.park("broken");
+        assert_eq!(failing.wait(ms(15_000)).await?.state(), JobState::Parked);
+        client.groups().redeliver(TOPIC, GROUP, &[(0, delivery.offset, delivery.offset)]).await?;
+        next().await.handle.ack_confirmed().await?;
+        assert_eq!([state(&failing).await?, state(&running).await?], [JobState::Done, JobState::Cancelled]);
 
         let now_ms = turmoil::since_epoch().unwrap_or_default().as_millis() as i64;
         let delayed = enqueue(&client, Event { deliver_at_ms: now_ms + 3_600_000, ..pdf("delayed") }).await?;
@@ -115,7 +115,8 @@ fn a_job_reports_each_of_its_states() {
 /// What the clients have done with each job, by its number.
 #[derive(Default)]
 struct Facts {
-    started: BTreeSet<u64>,
+    /// The partition and offset of each job that a worker has started.
+    started: BTreeMap<u64, (u32, u64)>,
     /// The ends that a client has asked for, which may have taken effect.
     requested: BTreeSet<(u64, JobState)>,
     /// The jobs whose ack or dead-lettering is confirmed.
@@ -125,7 +126,7 @@ struct Facts {
 
 async fn work(delivery: Delivery, facts: Rc<RefCell<Facts>>) {
     let number: u64 = delivery.event.id.parse().expect("an ID is a number");
-    facts.borrow_mut().started.insert(number);
+    facts.borrow_mut().started.insert(number, (delivery.partition, delivery.offset));
     sleep(ms(number % 7 * 60)).await;
     match number % 5 {
         0 => {
@@ -161,7 +162,8 @@ async fn follow(job: JobHandle, number: u64, facts: Rc<RefCell<Facts>>) {
         if state < JobState::Done {
             assert!(!was_settled && earlier.is_none(), "job {number} is {state:?} after its end");
         } else {
-            assert!(facts.borrow().requested.contains(&(number, state)), "nobody made job {number} {state:?}");
+            let is_requested = facts.borrow().requested.contains(&(number, state));
+            assert!(is_requested, "nobody made job {number} {state:?}: {answer:?}, {:?}", facts.borrow().started);
             let result = (state == JobState::Done && number % 5 != 2).then(|| number.to_string().into());
             assert_eq!(answer.result, result, "the result of job {number}");
             if let Some(earlier) = earlier {
