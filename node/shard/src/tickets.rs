@@ -79,7 +79,7 @@ impl ShardManager {
 }
 
 /// Returns the tickets of a partition's waiting events whose IDs have this key, in order. Reads the events that are not indexed.
-async fn tickets_with_id(replica: &ShardReplica, id: PartitionId, key: u128) -> Result<Vec<u64>, Error> {
+pub(crate) async fn tickets_with_id(replica: &ShardReplica, id: PartitionId, key: u128) -> Result<Vec<u64>, Error> {
     let unreadable = |error: &dyn std::error::Error| {
         rejections::corrupt(format!("cannot read the delayed events of partition {id}: {error}"))
     };

@@ -19,6 +19,7 @@ use super::events::{Events, Selection};
 use super::{Message, ack_outcome_unknown, await_group, join_group};
 use crate::ShardManager;
 use crate::replica::ShardReplica;
+use crate::tickets::tickets_with_id;
 
 /// The newest bytes of a partition in which an ID is searched.
 const SCAN_BYTES_MAX: usize = 64 << 20;
@@ -193,7 +194,10 @@ impl GroupJobs {
             ticket.map(JobPosition::Ticket).or(receipt.offset.map(JobPosition::Offset))
         };
         let position = match indexed {
-            None if scans => self.scan(key).await?.map(JobPosition::Offset),
+            None if scans => match Box::pin(tickets_with_id(&self.replica, self.id, key)).await?.into_iter().max() {
+                Some(ticket) => Some(JobPosition::Ticket(ticket)),
+                None => self.scan(key).await?.map(JobPosition::Offset),
+            },
             indexed => indexed,
         };
         position

@@ -1,7 +1,7 @@
 //! Cancels jobs, and keeps their results.
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use weft_cluster_base::hashing::key_partition;
 use weft_cluster_base::ids::PartitionId;
 use weft_cluster_events::delivery::{Cancellation, Input, ProposedRange};
@@ -25,14 +25,22 @@ impl DispatchTask {
         if outcome == Cancellation::TooLate {
             return self.round.notify(reply);
         }
-        if let Cancellation::Running(consumer) = outcome
-            && let Some(frames) = self.consumers.get(&consumer)
-        {
-            // If the stream has ended, its leave follows.
-            let _ = frames.send(Ok(Frame::Cancelled(CancelledFrame { partition, offset })));
-        }
+        let frames = match outcome {
+            Cancellation::Running(consumer) => self.consumers.get(&consumer).map(mpsc::UnboundedSender::downgrade),
+            _ => None,
+        };
+        let (confirm, confirmed) = oneshot::channel::<Vec<AckRefusal>>();
+        // A consumer acks a cancelled delivery. If it did so before the commit, the next leader could take the job for done.
+        self.replica.spawn("cancel a job", async move {
+            let Ok(refused) = confirmed.await else { return };
+            if let Some(frames) = frames.and_then(|frames| frames.upgrade()).filter(|_| refused.is_empty()) {
+                // If the stream has ended, its leave follows.
+                let _ = frames.send(Ok(Frame::Cancelled(CancelledFrame { partition, offset })));
+            }
+            let _ = reply.send(refused);
+        });
         let job = ProposedRange { partition, first: offset, last: offset };
-        self.round.end(vec![job], JobState::Cancelled, reply);
+        self.round.end(vec![job], JobState::Cancelled, confirm);
         self.input(Input::Tick);
     }
 
