@@ -90,6 +90,12 @@ fn an_export_reproduces_the_file_and_a_second_apply_changes_nothing() {
 }
 
 #[test]
+fn an_export_keeps_the_time_for_which_results_are_kept() {
+    let file = ALL_KINDS.replace("backoff_first", "keep_results = \"1h\"\nbackoff_first");
+    assert_eq!(Cluster::with(&file).export("default"), file);
+}
+
+#[test]
 fn an_export_keeps_the_mode_of_a_thrift_service() {
     const ENTRY: &str = "[[services]]\nname = \"thrift:Stock\"\n";
     let pooled = format!("{ENTRY}thrift_pooled = true\n");
