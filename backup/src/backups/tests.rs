@@ -104,8 +104,8 @@ fn new_key() -> String {
 
 #[tokio::test]
 async fn encrypted_backups_are_listed_verified_and_pruned() -> Result<(), Box<dyn std::error::Error>> {
-    // A published X25519 key from the tests of age.
-    let classic = "# created today\nAGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33\n";
+    // An X25519 key for this test only, because the library generates only post-quantum ones.
+    let classic = "# created today\nAGE-SECRET-KEY-1EAKRFMF6XRFXXC6HT5K7P772D8300WR3AS8H605LU33H3L527VASPGA0AY\n";
     for key in [classic.to_owned(), new_key()] {
         let directory = tempfile::tempdir()?;
         let location = open(directory.path(), Some(&key)).await?;
