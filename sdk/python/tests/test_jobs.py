@@ -206,7 +206,9 @@ def test_a_blocking_client_follows_a_job(blocking_client: weft.blocking.Client) 
     assert blocking_client.job_with_id("reports", "work", "report-7").cancel().state == JOB_STATE_DONE
 
 
-@pytest.mark.parametrize(("name", "result"), [("large", "x" * 5000), ("dict", {"pages": 12})], ids=["large", "dict"])
+@pytest.mark.parametrize(
+    ("name", "result"), [("large-result", "x" * 5000), ("dict-result", {"pages": 12})], ids=["large", "dict"]
+)
 async def test_a_result_that_cannot_be_kept_dead_letters_its_job(
     cluster: DevCluster, name: str, result: object
 ) -> None:
