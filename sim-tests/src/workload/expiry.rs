@@ -11,6 +11,7 @@ use weft_sdk::{Client, Error, ErrorCode, KeyValue, Retention};
 use super::queries::{create_topic, eventually};
 use super::{Phase, WorkloadContext, locks, ms, now_us};
 use crate::history::{History, HistoryEvent};
+use crate::plan::Expectation;
 
 pub(super) const TOPIC: &str = "state";
 /// The time to live of each value.
@@ -38,8 +39,14 @@ impl ExpiringValues {
         let store = self.client.key_value(TOPIC);
         join_all((0..KEYS).map(|number| write_and_read(shared, store.with_ttl(TTL), number))).await;
 
-        let is_healthy = async || self.client.cluster().status().await.ok().filter(|status| status.healthy);
-        eventually("the cluster is healthy", is_healthy).await;
+        // A lasting firewall stays in the status.
+        let is_lasting =
+            |problem: &String| shared.plan.expects == Expectation::Progress && problem.ends_with(" directly");
+        let has_recovered = async || {
+            let status = self.client.cluster().status().await.ok()?;
+            status.problems.iter().all(is_lasting).then_some(())
+        };
+        eventually("the cluster has recovered", has_recovered).await;
         sleep(ms(8_000)).await;
         assert!(!self.watcher.is_finished(), "the watch has failed");
     }
