@@ -39,12 +39,11 @@ impl ExpiringValues {
         let store = self.client.key_value(TOPIC);
         join_all((0..KEYS).map(|number| write_and_read(shared, store.with_ttl(TTL), number))).await;
 
-        // A lasting firewall stays in the status.
-        let is_lasting =
-            |problem: &String| shared.plan.expects == Expectation::Progress && problem.ends_with(" directly");
+        // Behind a lasting firewall, the cluster tolerates no further failure, and so stays unhealthy.
+        let is_firewalled = shared.plan.expects == Expectation::Progress;
         let has_recovered = async || {
             let status = self.client.cluster().status().await.ok()?;
-            status.problems.iter().all(is_lasting).then_some(())
+            (status.healthy || (is_firewalled && status.shards_owned == status.shards_total)).then_some(())
         };
         eventually("the cluster has recovered", has_recovered).await;
         sleep(ms(8_000)).await;
