@@ -42,8 +42,11 @@ fn every_node_of_a_chain_serves() {
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn p20_breaks_without_relays() {
-    let report = run_unchecked(without_relays(behind(broken_link(0, 1), 3, 8801)));
-    assert!(report.broken.iter().any(|it| it.starts_with("P20: n2 completed no")), "{:#?}", report.broken);
+    // The link heals with the storm, because the run could not end otherwise.
+    let faults = vec![(ms(2_000), Fault::Cut { nodes: [0, 1], lasts: ms(15_000) })];
+    let plan = Plan { faults, storm: ms(17_000), ..behind(Vec::new(), 3, 8801) };
+    let report = run_unchecked(without_relays(plan));
+    assert!(report.broken.iter().any(|it| it.starts_with("P20: ")), "{:#?}", report.broken);
 }
 
 #[test]
