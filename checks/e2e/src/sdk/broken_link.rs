@@ -1,4 +1,4 @@
-//! Clients of all SDKs and of Kafka stay on one node each, while a firewall separates two of three nodes for good.
+//! Clients of all SDKs and of Kafka stay on one node each, while a firewall permanently separates two of three nodes.
 //!
 //! The check replaces itself with a process in a new network namespace, so its rules do not affect the machine.
 
