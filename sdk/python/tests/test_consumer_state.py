@@ -195,6 +195,32 @@ async def test_blocking_handlers_leave_turns_for_extensions(monkeypatch):
     await asyncio.wait(pool.workers)
 
 
+async def test_a_hung_handler_blocks_only_its_event_and_fails_it_once_per_timeout() -> None:
+    queue = DeliveryQueue()
+    state = new_state(queue.on_stale)
+    [hung] = deliver(state, 1, key=b"a")
+    hung._handler_call = (asyncio.create_task(asyncio.sleep(0)), [hung])
+    before = time.monotonic()
+    redelivery, successor = deliver(state, 1, 2, attempt=2, key=b"a")
+    after = time.monotonic()
+    queue.add([redelivery, successor])
+    assert queue.take(after) is None
+    assert queue.remove_hung_redeliveries(after + 61, 60) == []
+
+    queue.on_hung([hung])
+    assert queue.take(after) is successor
+    assert queue.remove_hung_redeliveries(before + 59, 60) == []
+    assert queue.remove_hung_redeliveries(after + 61, 60) == [redelivery]
+    queue.add(third := deliver(state, 1, attempt=3, key=b"a"))
+    assert queue.remove_hung_redeliveries(after + 120, 60) == []
+    assert queue.remove_hung_redeliveries(after + 122, 60) == third
+
+    queue.add(fourth := deliver(state, 1, attempt=4, key=b"a"))
+    assert queue.take(after) is None
+    queue.on_stale_handler_end([hung])
+    assert [queue.take(after)] == fourth
+
+
 async def test_key_waits_for_its_cancelled_handler():
     queue = DeliveryQueue()
     state = new_state(queue.on_stale)

@@ -27,7 +27,7 @@ def test_a_hung_thread_is_reported_and_replaced(
             may_return.wait(120)
 
     blocking_client.create_topic("hung", partitions=1)
-    blocking_client.create_group("hung", "work", backoff=0.01)
+    blocking_client.create_group("hung", "work", backoff=0.01, max_deliveries=1000)
     blocking_client.publish("hung", "hangs")
     with ThreadPoolExecutor() as threads, blocking_client.consume("hung", "work", timeout=0.5) as consumer:
         threads.submit(consumer.run, convert)
@@ -36,9 +36,35 @@ def test_a_hung_thread_is_reported_and_replaced(
             blocking_client.publish("hung", "quick", ack="handled")
             assert started.get(timeout=60)[0] == "quick"
         may_return.set()
-        assert started.get(timeout=60) == ("hangs", 2)
+        text, attempt = started.get(timeout=60)
+        # Each timeout until the handler returned has used an attempt.
+        assert text == "hangs" and attempt >= 2
     assert "timed out after 0.5 s on hung/0/0\nStack" in caplog.text
     assert "may_return.wait(120)" in caplog.text
+
+
+def test_a_job_that_hangs_its_only_worker_is_dead_lettered_and_frees_its_key(
+    blocking_client: weft.blocking.Client,
+) -> None:
+    started: list[str] = []
+    may_return = threading.Event()
+
+    def convert(job: weft.blocking.Delivery) -> None:
+        started.append(job.text)
+        if job.text == "hangs":
+            may_return.wait(120)
+
+    blocking_client.create_topic("stuck", partitions=1)
+    blocking_client.create_group("stuck", "work", backoff=0.01, max_deliveries=3)
+    with ThreadPoolExecutor() as threads, blocking_client.consume("stuck", "work", timeout=1) as consumer:
+        threads.submit(consumer.run, convert)
+        try:
+            handled = blocking_client.publish("stuck", "hangs", key="a", ack="handled").handled
+            assert [(job.outcome, job.reason) for job in handled] == [("PARKED", "an earlier attempt is still running")]
+            blocking_client.publish("stuck", "next", key="a", ack="handled")
+            assert started == ["hangs", "next"]
+        finally:
+            may_return.set()
 
 
 async def test_the_reason_of_a_timeout_has_the_handlers_location(cluster: DevCluster) -> None:

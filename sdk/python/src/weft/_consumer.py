@@ -21,7 +21,7 @@ from ._producer import CLOSE_TIMEOUT_S, close_timeout
 from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._subscription import ConsumerContext, Subscription
 from ._tasks import Signal, log, spawn
-from ._timeouts import CANCELLATION_GRACE_S, EXTRA_HUNG_MAX, check_interval, report_timeout
+from ._timeouts import CANCELLATION_GRACE_S, EXTRA_HUNG_MAX, check_interval, nack_hung_redelivery, report_timeout
 from .v1 import events_pb2
 lazy from ._client import Client
 
@@ -277,6 +277,8 @@ class Consumer:
             started_before = time.monotonic() - self._timeout
             if self._pool:
                 self._pool.replace_hung(started_before - CANCELLATION_GRACE_S)
+                for redelivery in self._queue.remove_hung_redeliveries(time.monotonic(), self._timeout):
+                    nack_hung_redelivery(redelivery)
                 if (hung := len(self._pool.hung)) > self._concurrency + EXTRA_HUNG_MAX and not self._closing:
                     message = f"{hung} handlers have not returned after their timeout: restart the process"
                     self._failure = WeftError(ErrorCode.DEADLINE, message)

@@ -98,9 +98,11 @@ class Delivery(StoredEvent):
 
     __slots__ = (
         "_confirmation",
+        "_failed_at",
         "_generation",
         "_handler_call",
         "_is_answered",
+        "_is_hung",
         "_is_replied",
         "_is_settled",
         "_received_at",
@@ -144,6 +146,10 @@ class Delivery(StoredEvent):
         self._handler_call: tuple[asyncio.Task[None], list[Delivery]] | None = None
         # The thread that runs the handler, with the blocking API.
         self._thread_id: int | None = None
+        # Whether another worker has taken the place of the delivery's handler.
+        self._is_hung = False
+        # When the delivery became stale in its handler, or that handler last caused the nack of a redelivery.
+        self._failed_at = 0.0
 
     def ack(self, result: bytes | str = b"", *, publish: Output | Iterable[Output] = ()) -> Awaitable[None]:
         """Acks the event. `result`, at most 4 KiB, goes to publishers that wait with `ack="handled"`.

@@ -3,7 +3,7 @@
 import asyncio
 import threading
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Hashable
 from itertools import chain, islice
 
@@ -26,6 +26,10 @@ def _release_at(delivery: Delivery) -> float:
 def _ordering_key(delivery: Delivery) -> Hashable:
     """An event without a key is ordered only with respect to its own redeliveries."""
     return delivery.topic, delivery.key or (delivery.partition, delivery.offset)
+
+
+def _position(delivery: Delivery) -> tuple[str, int, int]:
+    return delivery.topic, delivery.partition, delivery.offset
 
 
 class DeliveryQueue:
@@ -56,8 +60,8 @@ class DeliveryQueue:
         self._caught_up_at = 0.0
         self._is_catching_up = False
         self._caught_up = Signal()
-        # The keys of stale deliveries whose handlers still run, and the deliveries that wait for them.
-        self._busy_keys: Counter[Hashable] = Counter()
+        # The stale deliveries whose handlers still run, by key, and the deliveries that wait for them.
+        self._busy_keys: dict[Hashable, list[Delivery]] = {}
         self._blocked: list[Delivery] = []
 
     def attach_handlers(self, count: int, batch_size: int) -> None:
@@ -170,7 +174,7 @@ class DeliveryQueue:
             self._taken_at = None
         while self._waiting and not (self.is_stopped or self.is_paused):
             delivery = self._waiting.popleft()
-            if self._busy_keys and _ordering_key(delivery) in self._busy_keys:
+            if self._busy_keys and self._is_blocked(delivery):
                 self._blocked.append(delivery)
             elif not delivery.stale:
                 delivery._started_at = now
@@ -184,6 +188,11 @@ class DeliveryQueue:
                 return delivery
         self._is_starved = True
         return None
+
+    def _is_blocked(self, delivery: Delivery) -> bool:
+        """A cancelled handler blocks its key, and once it is hung, only its own event."""
+        running = self._busy_keys.get(_ordering_key(delivery), ())
+        return any(not stale._is_hung or _position(stale) == _position(delivery) for stale in running)
 
     async def wait(self) -> None:
         self.changed.notify()
@@ -234,13 +243,40 @@ class DeliveryQueue:
         self.remove(lambda delivery: delivery.stale)
         self.changed.notify()
         running = [delivery for delivery in deliveries if delivery._handler_call]
-        self._busy_keys.update(map(_ordering_key, running))
+        for delivery in running:
+            delivery._failed_at = time.monotonic()
+            self._busy_keys.setdefault(_ordering_key(delivery), []).append(delivery)
         for worker, batch in dict(each._handler_call for each in running if each._handler_call).items():
             if all(delivery.stale or delivery._is_settled for delivery in batch):
                 worker.cancel()
 
     def on_stale_handler_end(self, deliveries: list[Delivery]) -> None:
-        self._busy_keys -= Counter(map(_ordering_key, deliveries))
+        for delivery in deliveries:
+            key = _ordering_key(delivery)
+            if others := [stale for stale in self._busy_keys.pop(key, ()) if stale is not delivery]:
+                self._busy_keys[key] = others
+        self._requeue_blocked()
+
+    def on_hung(self, batch: list[Delivery]) -> None:
+        for delivery in batch:
+            delivery._is_hung = True
+        self._requeue_blocked()
+
+    def remove_hung_redeliveries(self, now: float, timeout: float) -> list[Delivery]:
+        """Removes and returns the redeliveries to nack: one per `timeout` for each event of a hung handler."""
+        due = {
+            _position(stale): stale
+            for stale in chain.from_iterable(self._busy_keys.values())
+            if stale._is_hung and now - stale._failed_at >= timeout
+        }
+        if not due:
+            return []
+        redeliveries = self.remove(lambda delivery: _position(delivery) in due)
+        for delivery in redeliveries:
+            due[_position(delivery)]._failed_at = now
+        return redeliveries
+
+    def _requeue_blocked(self) -> None:
         with self._lock:
             self._waiting.extendleft(reversed(self._blocked))
         self._available.notify(len(self._blocked))

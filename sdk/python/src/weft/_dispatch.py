@@ -125,6 +125,7 @@ class WorkerPool:
                 self._end_call(worker)
                 self._remove_worker(worker)
                 self.hung.add(worker)
+                self._queue.on_hung(batch)
                 self._start_worker()
 
     def on_succeeded(self, delivery: Delivery, ended_at: float) -> None:

@@ -32,6 +32,12 @@ def report_hung(delivery: Delivery) -> None:
     log.warning("the handler of %s has not returned, so another takes its place%s", describe_position(delivery), stack)
 
 
+def nack_hung_redelivery(delivery: Delivery) -> None:
+    reason = "an earlier attempt is still running"
+    log.warning("nacking %s: %s", describe_position(delivery), reason)
+    delivery.nack(reason=reason)
+
+
 def _stack_of(delivery: Delivery) -> Frames:
     """Returns the frames of a delivery's handler, outermost first. Under gevent, they are unknown."""
     if delivery._thread_id is not None:
