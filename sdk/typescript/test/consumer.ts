@@ -80,27 +80,45 @@ test("new settings extend all deliveries, and closing finishes the handler and r
     await done;
 });
 
-test("a hung handler is nacked and replaced, and its event waits for it", async (context) => {
+test("a hung handler is replaced, blocks only its own event, and fails it once per timeout", async (context) => {
     const node = await FakeNode.start(context);
     const client = await node.connect(context);
+    let now = performance.now();
+    context.mock.method(performance, "now", () => now);
     const { handler, next } = controlledHandler();
-    void client.consume("orders", { group: "billing", timeoutMs: 200 }, handler);
+    void client.consume("orders", { group: "billing", timeoutMs: 1500 }, handler);
     const stream = await acceptSubscriber(node);
-    stream.deliver([""]);
-    const { delivery } = await next();
-    await once(delivery.signal, "abort");
-    await assert.rejects(delivery.ackConfirmed(), { code: "STALE_EPOCH" });
-    assert.equal(await stream.read(), "nack(the handler timed out after 200 ms) 0-0@1.1");
+    stream.deliver(["a"]);
+    const hung = await next();
+    const aborted = once(hung.delivery.signal, "abort");
+    now += 1501;
+    await aborted;
+    await assert.rejects(hung.delivery.ackConfirmed(), { code: "STALE_EPOCH" });
+    assert.equal(await stream.read(), "nack(the handler timed out after 1500 ms) 0-0@1.1");
 
-    // The redelivery is released after a second, by when the handler counts as hung.
-    stream.deliver([""], { attempt: 2 });
-    assert.equal(await stream.read(), "release 0-0@1.1");
-    stream.deliver(["", ""], { attempt: 2 });
+    const failure = "nack(an earlier attempt is still running)";
+    for (const [attempt, elapsedMs, outcome] of [
+        [2, 1001, "release"],
+        [2, 500, failure],
+        [3, 1001, "release"],
+        [3, 500, failure],
+    ] as const) {
+        stream.deliver(["a"], { attempt });
+        // The extension shows that the redelivery has arrived.
+        stream.call.write({ frame: { case: "settings", value: { group: { ackDeadlineMs: 3_000_000 } } } });
+        assert.equal(await stream.read(), "extend 0-0@1.1");
+        now += elapsedMs;
+        assert.equal(await stream.read(), `${outcome} 0-0@1.1`);
+    }
+
+    stream.deliver(["a", "a"], { attempt: 4 });
     const other = await next();
     assert.equal(other.delivery.offset, 1n);
-    other.delivery.nack();
     other.finish();
-    await client.close({ timeoutMs: 600_000 });
+    assert.equal(await stream.read(), "ack 1-1@1.1");
+    hung.finish();
+    (await next()).finish();
+    assert.equal(await stream.read(), "ack 0-0@1.1");
 });
 
 test("a group that keeps results gets a returned one, or a dead letter", async (context) => {

@@ -45,6 +45,7 @@ const CATCH_UP_TURNS = 16;
 const CANCELLATION_GRACE_MS = 1000;
 /** How many more handlers than the concurrency may hang, before the consumer fails. */
 const EXTRA_HUNG_MAX = 16;
+const HUNG_REASON = "an earlier attempt is still running";
 
 /** Options of `client.consume`. */
 export interface ConsumeOptions {
@@ -324,17 +325,23 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     /** Nacks the deliveries that have timed out, and replaces the handlers that have not reacted to that. */
     private enforceTimeout(): void {
-        const startedBefore = performance.now() - this.timeoutMs;
+        const now = performance.now();
+        const startedBefore = now - this.timeoutMs;
         for (const batch of this.calls) {
             const isOverdue = (batch[0].startedAt ?? 0) < startedBefore - CANCELLATION_GRACE_MS;
             if (!isOverdue || !batch.some((delivery) => delivery.state === "stale")) continue;
             this.connection.warn(`the handler of ${batch[0].position} has not returned, so another takes its place`);
             this.calls.delete(batch);
+            this.inbox.onHung(batch);
             if (++this.hungCalls > this.concurrency + EXTRA_HUNG_MAX) {
                 const message = `${this.hungCalls} handlers have not returned after their timeout; restart the process`;
                 this.fail(new WeftError("DEADLINE", message));
             }
         }
+        this.inbox.failHungRedeliveries(now, this.timeoutMs, (redelivery) => {
+            this.connection.warn(`nacking ${redelivery.position}: ${HUNG_REASON}`);
+            redelivery.nack({ reason: HUNG_REASON });
+        });
         const reason = `the handler timed out after ${this.timeoutMs} ms`;
         for (const subscription of this.subscriptions) subscription.timeOut(startedBefore, reason);
         this.dispatch();

@@ -86,6 +86,10 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     /** When the application got the delivery; undefined while it waits in the client. */
     startedAt: number | undefined;
     state: "held" | "settled" | "stale" = "held";
+    /** Whether another call has taken the place of the delivery's handler. */
+    isHung = false;
+    /** When the delivery became stale in its handler, or that handler last caused the nack of a redelivery. */
+    failedAt = 0;
     readonly #source: DeliverySource;
     /** Created on first use, because an `AbortController` costs more than decoding the event. */
     #controller: AbortController | undefined;

@@ -6,7 +6,7 @@ export class Inbox {
     readonly running = new Set<HeldDelivery>();
 
     private readonly waiting = new Queue<HeldDelivery>();
-    /** The keys of cancelled handlers that have not returned yet. */
+    /** The stale deliveries whose handlers have not returned yet, by key. */
     private readonly blockedKeys = new Map<string, Set<HeldDelivery>>();
     /** Deliveries that wait for one of those handlers. */
     private blocked: HeldDelivery[] = [];
@@ -51,6 +51,7 @@ export class Inbox {
             this.needsRequeue = true;
             return;
         }
+        delivery.failedAt = performance.now();
         const key = orderingKey(delivery);
         this.blockedKeys.set(key, (this.blockedKeys.get(key) ?? new Set()).add(delivery));
     }
@@ -64,7 +65,7 @@ export class Inbox {
     take(now: number): HeldDelivery | undefined {
         for (let delivery; (delivery = this.waiting.shift());) {
             if (delivery.state !== "held") continue;
-            if (this.blockedKeys.size === 0 || !this.blockedKeys.has(orderingKey(delivery))) {
+            if (this.blockedKeys.size === 0 || !this.isBlocked(delivery)) {
                 delivery.startedAt = now;
                 return delivery;
             }
@@ -79,9 +80,35 @@ export class Inbox {
         const key = orderingKey(delivery);
         const handlers = this.blockedKeys.get(key);
         handlers?.delete(delivery);
-        if (handlers?.size) return;
-        this.blockedKeys.delete(key);
+        if (!handlers?.size) this.blockedKeys.delete(key);
         if (this.blocked.length > 0) this.requeue();
+    }
+
+    onHung(batch: readonly HeldDelivery[]): void {
+        for (const delivery of batch) delivery.isHung = true;
+        this.requeue();
+    }
+
+    /** Passes to `nack` one redelivery per `timeoutMs` for each event of a hung handler. */
+    failHungRedeliveries(now: number, timeoutMs: number, nack: (redelivery: HeldDelivery) => void): void {
+        if (this.blockedKeys.size === 0) return;
+        for (const delivery of [...this.blocked, ...this.waiting.from(0)]) {
+            const earlier = this.staleOfKey(delivery).find((stale) => stale.position === delivery.position);
+            if (delivery.state !== "held" || !earlier?.isHung || now - earlier.failedAt < timeoutMs) continue;
+            earlier.failedAt = now;
+            this.needsRequeue = true;
+            nack(delivery);
+        }
+        this.tidy();
+    }
+
+    /** A cancelled handler blocks its key, and once it is hung, only its own event. */
+    private isBlocked(delivery: HeldDelivery): boolean {
+        return this.staleOfKey(delivery).some((stale) => !stale.isHung || stale.position === delivery.position);
+    }
+
+    private staleOfKey(delivery: HeldDelivery): HeldDelivery[] {
+        return [...(this.blockedKeys.get(orderingKey(delivery)) ?? [])];
     }
 
     private requeue(): void {
