@@ -227,9 +227,14 @@ func (c *Consumer) present(delivery *Delivery) {
 	delivery.subscription.metrics.countConsumed()
 }
 
-// mayStart requires c.mu. A key is blocked while its cancelled handler is still running.
+// mayStart requires c.mu. A cancelled handler blocks its key, and once it is hung, only its own event.
 func (c *Consumer) mayStart(delivery *Delivery) bool {
-	return !c.paused && (len(c.cancelled) == 0 || c.cancelled[delivery.orderingKey()] == nil)
+	if c.paused || len(c.cancelled) == 0 {
+		return !c.paused
+	}
+	return !slices.ContainsFunc(c.cancelled[delivery.orderingKey()], func(stale *Delivery) bool {
+		return !stale.isHung() || stale.position == delivery.position
+	})
 }
 
 // takeWaiting requires c.mu.

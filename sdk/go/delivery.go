@@ -53,6 +53,8 @@ type Delivery struct {
 	ctx       context.Context
 	cancel    context.CancelCauseFunc
 	ack       *ackBatch
+	// failedAt is when the delivery became stale in its handler, or that handler last caused the nack of a redelivery.
+	failedAt time.Time
 }
 
 // Context returns a context with the event's trace context. It is cancelled when the delivery becomes stale.

@@ -234,7 +234,7 @@ func (c *Consumer) finish(deliveries ...*Delivery) {
 		delivery.cancel(nil)
 		c.leaveHandler(delivery)
 	}
-	if w := deliveries[0].worker; w != nil && w.isHung {
+	if deliveries[0].isHung() {
 		c.hungCalls--
 	} else {
 		c.endCall()
@@ -259,8 +259,8 @@ func (c *Consumer) leaveHandler(delivery *Delivery) {
 	c.cancelled[key] = slices.DeleteFunc(c.cancelled[key], func(d *Delivery) bool { return d == delivery })
 	if len(c.cancelled[key]) == 0 {
 		delete(c.cancelled, key)
-		notify(c.available)
 	}
+	notify(c.available)
 }
 
 func (d *Delivery) logAttributes() []any {

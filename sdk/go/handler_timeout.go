@@ -12,6 +12,7 @@ const (
 	extraHungMax = 16
 	// stacksBytesMax limits the dump of all goroutines, in which a handler's stack is searched.
 	stacksBytesMax = 8 << 20
+	hungReason     = "an earlier attempt is still running"
 )
 
 // worker is a goroutine that runs one handler after another.
@@ -29,11 +30,15 @@ func currentWorker(loop handlerLoop) *worker {
 	return &worker{loop: loop, stackHeader: header + "["}
 }
 
+// isHung requires the consumer's mutex.
+func (d *Delivery) isHung() bool { return d.worker != nil && d.worker.isHung }
+
 // enforceTimeout runs until the consumer has closed.
 func (c *Consumer) enforceTimeout() {
 	interval := min(max(c.config.handlerTimeout/10, 10*time.Millisecond), time.Second)
 	for sleep(c.ctx, interval) {
 		c.replaceHung(time.Now())
+		c.failHungRedeliveries(time.Now())
 		c.timeOut(time.Now())
 	}
 }
@@ -92,6 +97,30 @@ func (c *Consumer) replaceHung(now time.Time) {
 	}
 	for w := range hung {
 		go c.work(w.loop)
+	}
+}
+
+// failHungRedeliveries nacks one redelivery per timeout for each event of a hung handler.
+func (c *Consumer) failHungRedeliveries(now time.Time) {
+	var failed []*Delivery
+	c.mu.Lock()
+	for _, deliveries := range c.cancelled {
+		for _, stale := range deliveries {
+			s := stale.subscription
+			redelivery := s.held[stale.position]
+			if redelivery == nil || !isUnstarted(redelivery) || !stale.isHung() || now.Sub(stale.failedAt) < c.config.handlerTimeout {
+				continue
+			}
+			stale.failedAt = now
+			s.giveBack(func(d *Delivery) bool { return d == redelivery }, false, hungReason)
+			notify(s.wake)
+			failed = append(failed, redelivery)
+		}
+	}
+	c.mu.Unlock()
+
+	for _, delivery := range failed {
+		c.client.config.logger.Warn("weft: nacking an event, because "+hungReason, delivery.logAttributes()...)
 	}
 }
 

@@ -135,8 +135,11 @@ func (s *subscription) wantedWindow(now time.Time) int {
 	if s.isHalted() {
 		return 0
 	}
-	// Each cancelled handler can block a redelivery of its key, which must not take an idle handler's slot.
-	return min(c.prefetch.limit, s.taken+spare+len(c.cancelled))
+	// Each stale delivery in a handler can block a redelivery, which must not take an idle handler's slot.
+	for _, stale := range c.cancelled {
+		spare += len(stale)
+	}
+	return min(c.prefetch.limit, s.taken+spare)
 }
 
 // releaseWaiting releases the deliveries that are unwanted or overdue, and returns when the next one is, or zero.

@@ -172,6 +172,7 @@ func (s *subscription) markStale(delivery *Delivery) {
 		delivery.batch.cancel(errStale)
 	}
 	if delivery.inHandler {
+		delivery.failedAt = time.Now()
 		key := delivery.orderingKey()
 		s.consumer.cancelled[key] = append(s.consumer.cancelled[key], delivery)
 	}

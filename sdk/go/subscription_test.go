@@ -175,6 +175,8 @@ func wantRelease(t *testing.T, frame *weftv1.SubscribeRequest, offset uint64) {
 func (s *scriptedConsumer) sleep(pause time.Duration) (nacks []*weftv1.NackFrame) {
 	time.Sleep(pause)
 	s.consumer.replaceHung(time.Now())
+	synctest.Wait()
+	s.consumer.failHungRedeliveries(time.Now())
 	s.consumer.timeOut(time.Now())
 	for _, frame := range s.framesAfter(pause) {
 		if nack := frame.GetNack(); nack != nil {
