@@ -72,8 +72,8 @@ final class DeliveryTable implements ReceivedEvent.Settler {
   private final Map<PartitionId, PartitionState> partitions = new HashMap<>();
   private final Deque<ReceivedEvent> waiting = new ArrayDeque<>();
 
-  /** Counts the stale deliveries whose handlers still run. Each blocks its key. */
-  private final Map<OrderingKey, Integer> cancelled = new HashMap<>();
+  /** The stale deliveries whose handlers still run. */
+  private final Map<OrderingKey, List<ReceivedEvent>> cancelled = new HashMap<>();
 
   /** The calls of those handlers. */
   private final Set<HandlerCall> cancelledCalls = new HashSet<>();
@@ -237,8 +237,11 @@ final class DeliveryTable implements ReceivedEvent.Settler {
     if (isPaused || isStopped || stream.isGroupPaused) {
       return 0;
     }
-    // Each cancelled handler can block a redelivery, which must not take an idle handler's slot.
-    return Math.min(prefetch.limit, stream.taken + spare + cancelled.size());
+    // Each of these can block a redelivery, which must not take an idle handler's slot.
+    for (List<ReceivedEvent> stale : cancelled.values()) {
+      spare += stale.size();
+    }
+    return Math.min(prefetch.limit, stream.taken + spare);
   }
 
   /** Returns how many deliveries the idle handlers can take. */
@@ -284,6 +287,22 @@ final class DeliveryTable implements ReceivedEvent.Settler {
       }
     }
     return hung;
+  }
+
+  /** Nacks and returns one redelivery per timeout for each event of a hung handler. */
+  synchronized List<ReceivedEvent> failHungRedeliveries(
+      long nowNanos, long timeoutNanos, NackFrame nack) {
+    List<ReceivedEvent> failed = new ArrayList<>();
+    for (ReceivedEvent stale : cancelled.values().stream().flatMap(List::stream).toList()) {
+      ReceivedEvent next = partition(stale.stream, stale.partition()).held.get(stale.offset());
+      boolean isDue = stale.call.isHung && nowNanos - stale.failedNanos >= timeoutNanos;
+      if (isDue && next != null && next.state == State.WAITING) {
+        stale.failedNanos = nowNanos;
+        revoke(next, nack);
+        failed.add(next);
+      }
+    }
+    return failed;
   }
 
   synchronized int hungCount() {
@@ -343,7 +362,8 @@ final class DeliveryTable implements ReceivedEvent.Settler {
   private void markStale(ReceivedEvent delivery) {
     remove(delivery, State.STALE);
     if (delivery.call != null) {
-      cancelled.merge(OrderingKey.of(delivery), 1, Integer::sum);
+      delivery.failedNanos = System.nanoTime();
+      cancelled.computeIfAbsent(OrderingKey.of(delivery), _ -> new ArrayList<>()).add(delivery);
       cancelledCalls.add(delivery.call);
       if (delivery.call.held == 0) {
         delivery.thread.interrupt();
@@ -448,8 +468,11 @@ final class DeliveryTable implements ReceivedEvent.Settler {
         : limits.waitNanosMax() - (System.nanoTime() - oldest.receivedNanos);
   }
 
+  /** A cancelled handler blocks its key, and once it is hung, only its own event. */
   private boolean isBlocked(ReceivedEvent delivery) {
-    return !cancelled.isEmpty() && cancelled.containsKey(OrderingKey.of(delivery));
+    return !cancelled.isEmpty()
+        && cancelled.getOrDefault(OrderingKey.of(delivery), List.of()).stream()
+            .anyMatch(stale -> !stale.call.isHung || stale.offset() == delivery.offset());
   }
 
   /** Assigns the next deliveries to a handler on this thread. Returns null if none are due. */
@@ -488,7 +511,9 @@ final class DeliveryTable implements ReceivedEvent.Settler {
       delivery.call = null;
       settle(new Outcome(delivery, ByteString.EMPTY, List.of(), failure));
       if (delivery.isStale()) {
-        cancelled.compute(OrderingKey.of(delivery), (_, count) -> count == 1 ? null : count - 1);
+        OrderingKey key = OrderingKey.of(delivery);
+        cancelled.get(key).remove(delivery);
+        cancelled.remove(key, List.of());
         hasUnblocked = true;
       }
     }

@@ -7,6 +7,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.Consumer;
 import weft.WeftException.Code;
+import weft.v1.NackFrame;
 
 /** Nacks the deliveries that a consumer has held for too long, and replaces hung handlers. */
 final class HandlerTimeout {
@@ -15,6 +16,9 @@ final class HandlerTimeout {
 
   /** How many more handlers than the concurrency may hang, before the consumer fails. */
   private static final int EXTRA_HUNG_MAX = 16;
+
+  private static final NackFrame HUNG_NACK =
+      ReceivedEvent.nackFrame("an earlier attempt is still running").build();
 
   private final DeliveryTable table;
   private final int timeoutMs;
@@ -44,6 +48,11 @@ final class HandlerTimeout {
     if (!hung.isEmpty() && count > concurrency + EXTRA_HUNG_MAX) {
       String text = " handlers have not returned after their timeout; restart the process";
       onFailure.accept(Errors.permanent(Code.DEADLINE, count + text));
+    }
+
+    for (ReceivedEvent redelivery :
+        table.failHungRedeliveries(System.nanoTime(), timeoutNanos, HUNG_NACK)) {
+      EventLoop.LOG.log(Level.WARNING, "nacking " + redelivery + ": " + HUNG_NACK.getReason());
     }
 
     for (ReceivedEvent delivery : table.heldLongerThan(timeoutNanos)) {

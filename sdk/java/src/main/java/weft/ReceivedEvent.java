@@ -45,6 +45,9 @@ public final class ReceivedEvent {
   Thread thread;
   long takenNanos;
 
+  /** When it became stale in its handler, or that handler last caused the nack of a redelivery. */
+  long failedNanos;
+
   /** The handler call that is processing this delivery, or null. */
   DeliveryTable.HandlerCall call;
 

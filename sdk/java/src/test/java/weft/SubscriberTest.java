@@ -2,6 +2,7 @@ package weft;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -79,15 +80,19 @@ public class SubscriberTest {
 
   /** Delivers one event per key, with offsets from 0. */
   private void deliver(long epoch, String... keys) {
+    deliverFrom(0, epoch, keys);
+  }
+
+  private void deliverFrom(long firstOffset, long epoch, String... keys) {
     SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
-    for (int offset = 0; offset < keys.length; offset++) {
+    for (int index = 0; index < keys.length; index++) {
       response
           .getDeliveriesBuilder()
           .addDeliveriesBuilder()
-          .setOffset(offset)
+          .setOffset(firstOffset + index)
           .setEpoch(epoch)
           .setDispatch(2)
-          .setEvent(WeftEvent.of(keys[offset], "epoch " + epoch).proto().toByteString());
+          .setEvent(WeftEvent.of(keys[index], "epoch " + epoch).proto().toByteString());
     }
     stream.send(response.build());
   }
@@ -137,7 +142,7 @@ public class SubscriberTest {
   }
 
   @Test
-  public void aHungHandlerIsNackedAndReplacedAndItsEventWaitsForIt() {
+  public void aHungHandlerIsReplacedBlocksOnlyItsEventAndFailsItAgain() {
     CompletableFuture<Void> mayReturn = new CompletableFuture<>();
     DeliveryHandler handler =
         delivery -> {
@@ -147,17 +152,56 @@ public class SubscriberTest {
           }
         };
     open(() -> consumer().handlerTimeout(Duration.ofMillis(500)).start(handler));
-    deliver(1, "");
+    deliver(1, "a");
     assertEquals("offset 0", take(steps));
     String reason = stream.next().getNack().getReason();
     assertTrue(reason.contains("timed out after 500 ms (SubscriberTest.java:"), reason);
 
-    deliver(1, "", "");
-    assertEquals("offset 1", take(steps));
-    assertEquals(range(1, 1, 1), confirmAck().getRangesList());
-    mayReturn.complete(null);
-    assertEquals("offset 0", take(steps));
-    assertEquals(range(1, 0, 0), confirmAck().getRangesList());
+    try {
+      for (int attempt = 2; attempt <= 3; attempt++) {
+        deliver(1, "a");
+        NackFrame nack = stream.next().getNack();
+        assertEquals("an earlier attempt is still running", nack.getReason());
+        assertEquals(range(1, 0, 0), nack.getRangesList());
+        assertFalse(nack.getRelease());
+      }
+
+      deliverFrom(1, 1, "a");
+      assertEquals("offset 1", take(steps));
+      assertEquals(range(1, 1, 1), confirmAck().getRangesList());
+    } finally {
+      mayReturn.complete(null);
+    }
+  }
+
+  @Test
+  public void aHungHandlerFailsItsEventOncePerTimeoutUntilItReturns() {
+    GroupStream group =
+        new GroupStream(client.connections, null, SubscribeOpen.getDefaultInstance());
+    Prefetch prefetch = new Prefetch(2, 1, 1, List.of());
+    DeliveryTable table = new DeliveryTable(client.connections.loop, prefetch, () -> {}, () -> {});
+    WeftEvent event = WeftEvent.of("a", "");
+    Runnable deliver =
+        () -> {
+          Delivery position = Delivery.getDefaultInstance();
+          table.add(List.of(new ReceivedEvent(group, position, event, System.nanoTime())));
+        };
+    deliver.run();
+    HandlerCall hung = table.startHandler(BatchLimits.SINGLE);
+    deliver.run();
+    long staleNanos = hung.deliveries.getFirst().failedNanos;
+    NackFrame nack = NackFrame.getDefaultInstance();
+    assertEquals(List.of(), table.failHungRedeliveries(staleNanos + 60, 60, nack));
+
+    table.replaceHung(-1);
+    for (long dueNanos : new long[] {staleNanos + 60, staleNanos + 120}) {
+      assertEquals(List.of(), table.failHungRedeliveries(dueNanos - 1, 60, nack));
+      assertEquals(1, table.failHungRedeliveries(dueNanos, 60, nack).size());
+      deliver.run();
+    }
+    assertNull(table.startHandler(BatchLimits.SINGLE));
+    table.finishHandler(hung, null);
+    assertEquals(1, table.startHandler(BatchLimits.SINGLE).deliveries.size());
   }
 
   @Test
