@@ -74,6 +74,17 @@ async def test_a_fake_delivery_records_its_first_settlement():
     assert (early.outcome, early.delay) == ("postponed", 60)
 
 
+@pytest.mark.parametrize("method", ["nack", "postpone"])
+@pytest.mark.parametrize("is_blocking", [False, True])
+def test_a_delay_is_kept_up_to_49_days_and_rejected_above(method: str, is_blocking: bool) -> None:
+    job = FakeDelivery()
+    settle = getattr(job.as_blocking() if is_blocking else job, method)
+    with pytest.raises(weft.WeftError, match="INVALID_ARGUMENT"):
+        settle(2**32 / 1000)
+    settle((2**32 - 1) / 1000)
+    assert job.delay == (2**32 - 1) / 1000
+
+
 def test_a_deletion_without_a_callback_is_dead_lettered_even_if_empty_data_decodes():
     deletion = FakeDelivery(key="tea", type="weft.tombstone")
     with pytest.raises(weft.WeftError):

@@ -173,13 +173,19 @@ class Delivery(StoredEvent):
         return self._confirmation
 
     def nack(self, delay: float = 0, reason: str = "") -> Awaitable[None]:
-        """Has the event delivered again after `delay` seconds; 0 selects the group's backoff. Need not be awaited."""
+        """Has the event delivered again after `delay` seconds; 0 selects the group's backoff. Need not be awaited.
+
+        Raises INVALID_ARGUMENT if `delay` exceeds 49 days (2**32 - 1 ms).
+        """
         self._state.nack(self, Nack(clean_reason(reason), to_millis("delay", delay)))
         self._is_answered = True
         return NO_CONFIRMATION
 
     def postpone(self, delay: float) -> Awaitable[None]:
-        """Has the event delivered again after `delay` seconds, without using an attempt. Need not be awaited."""
+        """Has the event delivered again after `delay` seconds, without using an attempt. Need not be awaited.
+
+        Raises INVALID_ARGUMENT if `delay` exceeds 49 days (2**32 - 1 ms).
+        """
         self._state.nack(self, Nack(delay_ms=to_millis("delay", delay), postpone=True))
         self._is_answered = True
         return NO_CONFIRMATION

@@ -97,14 +97,14 @@ class Delivery(StoredEvent):
             self._thread.post(action)
 
     def nack(self, delay: float = 0, reason: str = "") -> None:
-        """Has the event delivered again after `delay` seconds; 0 selects the group's backoff."""
+        """Has the event delivered again after `delay` seconds, at most 49 days; 0 selects the group's backoff."""
         to_millis("delay", delay)
         self._is_untouched = False
         self._is_answered = True
         self._thread.post(partial(self._inner.nack, delay, reason))
 
     def postpone(self, delay: float) -> None:
-        """Has the event delivered again after `delay` seconds, without using an attempt."""
+        """Has the event delivered again after `delay` seconds, at most 49 days, without using an attempt."""
         to_millis("delay", delay)
         self._is_untouched = False
         self._is_answered = True
