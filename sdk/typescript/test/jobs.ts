@@ -51,6 +51,19 @@ test("a fake delivery records its first settlement", async () => {
     assert.deepEqual([early.outcome, early.delayMs], ["postponed", 60_000]);
 });
 
+test("the delay of a nack or postponement is kept up to 49 days, and rejected above", () => {
+    const delayMsMax = 2 ** 32 - 1;
+    for (const settle of [
+        (job: Delivery, delayMs: number) => job.nack({ delayMs }),
+        (job: Delivery, delayMs: number) => job.postpone(delayMs),
+    ]) {
+        const job = fakeDelivery();
+        assert.throws(() => settle(job, delayMsMax + 1), { code: "INVALID_ARGUMENT" });
+        settle(job, delayMsMax);
+        assert.equal(job.delayMs, delayMsMax);
+    }
+});
+
 test("a deletion without a callback is dead-lettered, even if empty data decodes", () => {
     const deletion = fakeDelivery("", { key: "tea", type: "weft.tombstone" });
     const serializer = { contentType: "text/plain", serialize: () => Buffer.alloc(0), deserialize: () => "" };

@@ -9,10 +9,11 @@ import type { WireReader } from "../wire/primitives.js";
 import type { Output } from "./outputs.js";
 
 const RESULT_BYTES_MAX = 4096;
+const DELAY_MS_MAX = 2 ** 32 - 1;
 
 /** Options of {@link Delivery.nack}. */
 export interface NackOptions {
-    /** Delay before redelivery, in milliseconds. Defaults to the group's backoff. */
+    /** Delay before redelivery, in milliseconds: at most 49 days (2^32 - 1). Defaults to the group's backoff. */
     delayMs?: number;
     /** Recorded with the event if it is dead-lettered. */
     reason?: string;
@@ -52,9 +53,9 @@ export interface Delivery extends StoredEvent {
     ack(result?: Bytes | PublishingAck): void;
     /** Acks and waits for the commit. Rejects with `STALE_EPOCH` if the delivery is stale. */
     ackConfirmed(result?: Bytes | PublishingAck, options?: WaitOptions): Promise<void>;
-    /** Requests a redelivery. */
+    /** Requests a redelivery. Throws `INVALID_ARGUMENT` if the delay exceeds 49 days. */
     nack(options?: NackOptions): void;
-    /** Requests a redelivery after `delayMs`, without using an attempt. */
+    /** Requests a redelivery after `delayMs`, without using an attempt. Throws `INVALID_ARGUMENT` above 49 days. */
     postpone(delayMs: number): void;
     /** Moves the event to the group's dead-letter topic. */
     park(reason?: string): void;
@@ -155,13 +156,13 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     nack(options: NackOptions = {}): void {
         if (typeof options !== "object") throw invalidArgument("nack takes options, such as { delayMs: 1000 }");
         this.#source.warnOfUnknown("nack", options);
-        const delayMs = checkInteger("delayMs", options.delayMs ?? 0, 0);
+        const delayMs = checkInteger("delayMs", options.delayMs ?? 0, 0, DELAY_MS_MAX);
         this.#hasOutcome = true;
         if (this.state === "held") this.#source.nack(this, { delayMs, reason: options.reason });
     }
 
     postpone(delayMs: number): void {
-        checkInteger("delayMs", delayMs, 0);
+        checkInteger("delayMs", delayMs, 0, DELAY_MS_MAX);
         this.#hasOutcome = true;
         if (this.state === "held") this.#source.nack(this, { postpone: true, delayMs });
     }
