@@ -75,7 +75,7 @@ public final class FakeDelivery {
 
   /** Returns the delay of the nack or postponement. */
   public synchronized Duration delay() {
-    return Duration.ofMillis(nack.getDelayMs());
+    return Duration.ofMillis(Integer.toUnsignedLong(nack.getDelayMs()));
   }
 
   /** Returns the reason of the park. */

@@ -18,6 +18,7 @@ import weft.v1.Output;
 public final class ReceivedEvent {
   private static final int RESULT_BYTES_MAX = 4096;
   private static final int REASON_CHARS_MAX = 1024;
+  private static final Duration DELAY_MAX = Duration.ofMillis((1L << 32) - 1);
 
   enum State {
     WAITING,
@@ -167,16 +168,30 @@ public final class ReceivedEvent {
     nack(Duration.ZERO);
   }
 
-  /** Has the event redelivered after a delay. Zero selects the group's backoff. */
+  /**
+   * Has the event redelivered after a delay. Zero selects the group's backoff.
+   *
+   * @throws WeftException {@code INVALID_ARGUMENT} if the delay exceeds 49 days (2^32 - 1 ms)
+   */
   public void nack(Duration delay) {
-    int delayMs = Errors.millis("delay", delay, 0, Integer.MAX_VALUE);
-    settler().nack(this, NackFrame.newBuilder().setDelayMs(delayMs).build());
+    settler().nack(this, delayedFrame(delay).build());
   }
 
-  /** Has the event redelivered after a delay, without using an attempt. */
+  /**
+   * Has the event redelivered after a delay, without using an attempt.
+   *
+   * @throws WeftException {@code INVALID_ARGUMENT} if the delay exceeds 49 days (2^32 - 1 ms)
+   */
   public void postpone(Duration delay) {
-    int delayMs = Errors.millis("delay", delay, 0, Integer.MAX_VALUE);
-    settler().nack(this, NackFrame.newBuilder().setDelayMs(delayMs).setPostpone(true).build());
+    settler().nack(this, delayedFrame(delay).setPostpone(true).build());
+  }
+
+  private static NackFrame.Builder delayedFrame(Duration delay) {
+    if (delay.isNegative() || delay.compareTo(DELAY_MAX) > 0) {
+      throw Errors.invalid("delay is " + delay + "; use a duration from 0 to 49 days");
+    }
+    // The field is unsigned.
+    return NackFrame.newBuilder().setDelayMs((int) delay.toMillis());
   }
 
   /** Moves the event to the group's dead-letter topic, with a reason. */

@@ -21,10 +21,13 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
+import java.util.function.BiConsumer;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import weft.DeliveryTable.BatchLimits;
+import weft.DeliveryTable.HandlerCall;
 import weft.WeftException.Code;
 import weft.v1.AckAnswer;
 import weft.v1.AckFrame;
@@ -333,6 +336,23 @@ public class SubscriberTest {
     FakeDelivery early = FakeDelivery.of(WeftEvent.of("", ""));
     early.delivery().postpone(Duration.ofMinutes(1));
     assertEquals(FakeDelivery.Outcome.POSTPONED, early.outcome());
+  }
+
+  @Test
+  public void aDelayIsKeptUpTo49DaysAndRejectedAbove() {
+    Duration longest = Duration.ofMillis((1L << 32) - 1);
+    for (BiConsumer<ReceivedEvent, Duration> settle :
+        List.<BiConsumer<ReceivedEvent, Duration>>of(
+            ReceivedEvent::nack, ReceivedEvent::postpone)) {
+      FakeDelivery job = FakeDelivery.of(WeftEvent.of("", ""));
+      for (Duration invalid : List.of(longest.plusMillis(1), Duration.ofMillis(-1))) {
+        WeftException error =
+            assertThrows(WeftException.class, () -> settle.accept(job.delivery(), invalid));
+        assertEquals(Code.INVALID_ARGUMENT, error.code());
+      }
+      settle.accept(job.delivery(), longest);
+      assertEquals(longest, job.delay());
+    }
   }
 
   @Test
