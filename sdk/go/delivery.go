@@ -3,6 +3,7 @@ package weft
 import (
 	"bytes"
 	"context"
+	"math"
 	"strings"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 const (
 	resultBytesMax = 4 << 10
 	reasonBytesMax = 1024
+	nackDelayMax   = math.MaxUint32 * time.Millisecond
 )
 
 type deliveryState uint8
@@ -90,17 +92,21 @@ func (oversizedResult) Error() string { return "the result is too large" }
 
 // Nack has the event delivered again after a delay. A delay of 0 selects the group's backoff. The reason is recorded
 // if the event is dead-lettered.
+//
+// A delay above 49 days (2^32-1 ms) fails with [ErrInvalidArgument], and leaves the delivery unsettled. A [Handler]
+// must return that error, because returning nil acks the event.
 func (d *Delivery) Nack(delay time.Duration, reason string) error {
-	return d.nack(&weftv1.NackFrame{DelayMs: toMillis(delay)}, reason)
+	return d.nack(&weftv1.NackFrame{}, delay, reason)
 }
 
-// Postpone has the event delivered again after a delay, without using an attempt.
+// Postpone has the event delivered again after a delay, without using an attempt. A delay above 49 days fails as in
+// [Delivery.Nack].
 func (d *Delivery) Postpone(delay time.Duration) error {
-	return d.nack(&weftv1.NackFrame{DelayMs: toMillis(delay), Postpone: true}, "")
+	return d.nack(&weftv1.NackFrame{Postpone: true}, delay, "")
 }
 
 // Park moves the event to the group's dead-letter topic.
-func (d *Delivery) Park(reason string) error { return d.nack(&weftv1.NackFrame{Park: true}, reason) }
+func (d *Delivery) Park(reason string) error { return d.nack(&weftv1.NackFrame{Park: true}, 0, reason) }
 
 // Confirm waits until the delivery's ack is committed. After an error, the event may be delivered again.
 func (d *Delivery) Confirm(ctx context.Context) error {
@@ -128,10 +134,14 @@ var errStale = newError(ErrStaleDelivery, RetryNever, "the delivery is stale; un
 
 var errSettled = invalidArgument("the delivery is already settled; pass all outputs and the result to its first ack")
 
-func (d *Delivery) nack(frame *weftv1.NackFrame, reason string) error {
+func (d *Delivery) nack(frame *weftv1.NackFrame, delay time.Duration, reason string) error {
+	if delay > nackDelayMax {
+		return invalidArgument("the delay is %v; use at most 49 days", delay)
+	}
+	frame.DelayMs = toMillis(delay)
 	frame.Reason = strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "\ufffd")
 	if d.subscription == nil {
-		delay := time.Duration(frame.DelayMs) * time.Millisecond
+		delay = time.Duration(frame.DelayMs) * time.Millisecond
 		return d.fake.record(Settlement{
 			Nacked: !frame.Park && !frame.Postpone, Postponed: frame.Postpone, Parked: frame.Park, Delay: delay, Reason: frame.Reason,
 		})

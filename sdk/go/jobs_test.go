@@ -172,6 +172,18 @@ func TestFakeDeliveryRecordsItsFirstSettlement(t *testing.T) {
 	}
 }
 
+func TestDelayIsKeptUpTo49DaysAndRejectedAbove(t *testing.T) {
+	const longest = (1<<32 - 1) * time.Millisecond
+	nack := func(d *Delivery, delay time.Duration) error { return d.Nack(delay, "") }
+	for _, settle := range []func(*Delivery, time.Duration) error{nack, (*Delivery).Postpone} {
+		job, settled := NewFakeDelivery(Event{})
+		wantCode(t, settle(job, longest+time.Nanosecond), ErrInvalidArgument)
+		if err := settle(job, longest); err != nil || settled.Delay != longest {
+			t.Errorf("got %+v, %v", settled, err)
+		}
+	}
+}
+
 func TestDeletionWithoutACallbackIsDeadLetteredEvenIfEmptyDataDecodes(t *testing.T) {
 	deletion, settled := NewFakeDelivery(Event{Key: []byte("tea"), Type: tombstoneType})
 	handler := TypedHandler(Protobuf[*weftv1.Topic](), func(context.Context, *Delivery, *weftv1.Topic) error { return nil })
