@@ -49,6 +49,7 @@ func TestWithCluster(t *testing.T) {
 	for name, scenario := range map[string]func(*testing.T, context.Context, *weft.Client){
 		"attributes": preservesAttributes,
 		"handled":    panicNacksAndResultReachesThePublisher,
+		"results":    deadLettersAResultThatCannotBeKept,
 		"request":    repliesToRequests,
 		"keyvalue":   comparesSetsAndWatches,
 		"shared":     closesProducersOfOneStreamAlone,
@@ -127,6 +128,21 @@ func panicNacksAndResultReachesThePublisher(t *testing.T, ctx context.Context, c
 	want(t, verbose.Handled, []weft.Handled{{Group: "group", Outcome: weft.OutcomeAcked}})
 	parked := must(client.Publish(ctx, "handled", weft.Event{Type: "poison"}, options...)).Handled[0]
 	if parked.Outcome != weft.OutcomeParked || !strings.Contains(parked.Reason, "out of milk") {
+		t.Fatalf("got %+v", parked)
+	}
+}
+
+func deadLettersAResultThatCannotBeKept(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "results"))
+	must(client.CreateGroup(ctx, "results", "group", weft.WithKeepResults(time.Hour)))
+	defer consume(t, ctx, client, "results", func(_ context.Context, d *weft.Delivery) error { return d.AckWithResult(d.Data) })()
+
+	options := []weft.ProducerOption{weft.WithHandledBy("group"), weft.WithHandledTimeout(time.Minute)}
+	largest := make([]byte, 4096)
+	kept := must(client.Publish(ctx, "results", weft.Event{Data: largest}, options...))
+	want(t, kept.Handled, []weft.Handled{{Group: "group", Outcome: weft.OutcomeAcked, Result: largest}})
+	parked := must(client.Publish(ctx, "results", weft.Event{Data: make([]byte, 4097)}, options...)).Handled[0]
+	if parked.Outcome != weft.OutcomeParked || !strings.Contains(parked.Reason, "cannot be kept") {
 		t.Fatalf("got %+v", parked)
 	}
 }
