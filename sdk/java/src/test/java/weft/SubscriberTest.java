@@ -542,6 +542,20 @@ public class SubscriberTest {
   }
 
   @Test
+  public void aResultThatIsTooLargeIsDeadLetteredIfTheGroupKeepsResults() {
+    open(() -> consumer().start(job -> job.ack(new byte[job.offset() == 0 ? 4097 : 4096])));
+    SubscribeResponse.Builder settings = SubscribeResponse.newBuilder();
+    settings.getSettingsBuilder().getGroupBuilder().setAckDeadlineMs(3_000_000);
+    settings.getSettingsBuilder().getGroupBuilder().getSettingsBuilder().setKeepResultsMs(60_000);
+    stream.send(settings.build());
+    deliver(1, "a", "b");
+    NackFrame nack = stream.next().getNack();
+    assertTrue(nack.getPark() && nack.getReason().contains("cannot be kept"), nack.toString());
+    assertEquals(range(1, 0, 0), nack.getRangesList());
+    assertEquals(4096, confirmAck().getResult().size());
+  }
+
+  @Test
   public void aTypedHandlerDeadLettersWhatItCannotDecode() {
     EventSerializer<Integer> numbers = EventSerializer.json(Integer.class);
     open(() -> consumer().startTyped(numbers, (_, _) -> steps.add("called")));
