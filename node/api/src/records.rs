@@ -25,6 +25,7 @@ pub fn topic(record: &TopicRecord) -> Topic {
         partitioner: record.partitioner,
         earlier_partitions: record.earlier_partitions.clone(),
         event_bytes_peak: record.event_bytes_peak,
+        restoring: record.is_restoring,
         mirror: record.mirror.as_ref().map(|mirror| mirror.name.clone()).unwrap_or_default(),
         kafka_settings: record.kafka_settings.clone(),
     }

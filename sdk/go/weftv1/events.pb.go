@@ -145,7 +145,8 @@ const (
 	// Its time to live ended, or retention deleted it, before it was done.
 	JobState_JOB_STATE_EXPIRED JobState = 8
 	// Ended in another or an unknown way: it was skipped, filtered out or compacted, precedes a restore or the group's start,
-	// or 4,096 later ranges of its partition's jobs have ended without being done.
+	// or 4,096 later ranges of its partition's jobs have ended without being done. Unless it has a result, also if the
+	// group's filter has changed since, or the group has a filter and the event was deleted.
 	JobState_JOB_STATE_ENDED JobState = 9
 )
 
@@ -535,7 +536,9 @@ type Topic struct {
 	// record of the request. Of the others, only `message.timestamp.type` has an effect.
 	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The name of the mirror that writes the topic, which is read-only until the mirror is promoted. Usually empty.
-	Mirror        string `protobuf:"bytes,340,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	Mirror string `protobuf:"bytes,340,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	// A restore has created the topic and has not finished it, so it is read-only and can lack events and settings.
+	Restoring     bool `protobuf:"varint,341,opt,name=restoring,proto3" json:"restoring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -666,6 +669,13 @@ func (x *Topic) GetMirror() string {
 		return x.Mirror
 	}
 	return ""
+}
+
+func (x *Topic) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
 }
 
 // A retention policy. An event is deleted as soon as any one rule allows it. Events are deleted in order and in whole
@@ -895,6 +905,8 @@ type ConfigureTopicRequest struct {
 	// The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
 	// without permission to administer the cluster.
 	Restored bool `protobuf:"varint,180,opt,name=restored,proto3" json:"restored,omitempty"`
+	// With `restored`, clears `Topic.restoring`.
+	EndsRestore bool `protobuf:"varint,181,opt,name=ends_restore,json=endsRestore,proto3" json:"ends_restore,omitempty"`
 	// Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
 	// partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
 	// is compacted or stores files.
@@ -975,6 +987,13 @@ func (x *ConfigureTopicRequest) GetRetention() *Retention {
 func (x *ConfigureTopicRequest) GetRestored() bool {
 	if x != nil {
 		return x.Restored
+	}
+	return false
+}
+
+func (x *ConfigureTopicRequest) GetEndsRestore() bool {
+	if x != nil {
+		return x.EndsRestore
 	}
 	return false
 }
@@ -2653,7 +2672,8 @@ type Job struct {
 	Offset *uint64 `protobuf:"varint,3,opt,name=offset,proto3,oneof" json:"offset,omitempty"`
 	// Present while a delayed event has no offset.
 	Ticket *uint64 `protobuf:"varint,4,opt,name=ticket,proto3,oneof" json:"ticket,omitempty"`
-	// With RUNNING, the number of this delivery. With RETRYING, the number of failed ones.
+	// With RUNNING, the number of this delivery. With RETRYING, the number of failed ones. With PARKED too, while
+	// the shard's leader remembers `last_error`.
 	Attempts uint32 `protobuf:"varint,5,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// With DELAYED and RETRYING, the earliest time of the next delivery, as Unix time in milliseconds.
 	NextAttemptMs int64 `protobuf:"varint,6,opt,name=next_attempt_ms,json=nextAttemptMs,proto3" json:"next_attempt_ms,omitempty"`
@@ -8447,7 +8467,7 @@ var File_weft_v1_events_proto protoreflect.FileDescriptor
 
 const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
-	"\x14weft/v1/events.proto\x12\aweft.v1\x1a\x14weft/v1/errors.proto\"\xd8\x04\n" +
+	"\x14weft/v1/events.proto\x12\aweft.v1\x1a\x14weft/v1/errors.proto\"\xf7\x04\n" +
 	"\x05Topic\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
@@ -8465,7 +8485,8 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x12earlier_partitions\x18\xbe\x01 \x03(\rR\x11earlierPartitions\x12)\n" +
 	"\x10event_bytes_peak\x18\xbf\x01 \x01(\rR\x0eeventBytesPeak\x12I\n" +
 	"\x0ekafka_settings\x18\xc0\x01 \x03(\v2!.weft.v1.Topic.KafkaSettingsEntryR\rkafkaSettings\x12\x17\n" +
-	"\x06mirror\x18\xd4\x02 \x01(\tR\x06mirror\x1a@\n" +
+	"\x06mirror\x18\xd4\x02 \x01(\tR\x06mirror\x12\x1d\n" +
+	"\trestoring\x18\xd5\x02 \x01(\bR\trestoring\x1a@\n" +
 	"\x12KafkaSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x91\x03\n" +
@@ -8499,14 +8520,15 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x12KafkaSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x12\n" +
-	"\x10_dedup_window_ms\"\xa3\x04\n" +
+	"\x10_dedup_window_ms\"\xc7\x04\n" +
 	"\x15ConfigureTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12+\n" +
 	"\x0fdedup_window_ms\x18\x03 \x01(\rH\x00R\rdedupWindowMs\x88\x01\x01\x12+\n" +
 	"\x0fevent_bytes_max\x18\x05 \x01(\rH\x01R\reventBytesMax\x88\x01\x01\x120\n" +
 	"\tretention\x188 \x01(\v2\x12.weft.v1.RetentionR\tretention\x12\x1b\n" +
-	"\brestored\x18\xb4\x01 \x01(\bR\brestored\x12$\n" +
+	"\brestored\x18\xb4\x01 \x01(\bR\brestored\x12\"\n" +
+	"\fends_restore\x18\xb5\x01 \x01(\bR\vendsRestore\x12$\n" +
 	"\n" +
 	"partitions\x18\xbe\x01 \x01(\rH\x02R\n" +
 	"partitions\x88\x01\x01\x12Y\n" +

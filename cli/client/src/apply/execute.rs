@@ -46,6 +46,7 @@ async fn send(client: &Client, plan: &Plan, command: Command) -> Result<(), Fail
                 event_bytes_max: change.event_bytes_max,
                 retention: change.retention,
                 restored: change.restored,
+                ends_restore: change.ends_restore,
                 partitions: change.partitions,
                 kafka_settings: change.kafka_settings,
                 removed_kafka_settings: change.removed_kafka_settings,

@@ -381,6 +381,7 @@ fn configure_command(request: v1::ConfigureTopicRequest) -> Result<Command, v1::
         event_bytes_max: request.event_bytes_max,
         retention: request.retention,
         restored: request.restored,
+        ends_restore: request.ends_restore,
         partitions: request.partitions,
         kafka_settings: request.kafka_settings,
         removed_kafka_settings: request.removed_kafka_settings,

@@ -88,7 +88,8 @@ class _JobStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_JobState.Val
     """Its time to live ended, or retention deleted it, before it was done."""
     JOB_STATE_ENDED: _JobState.ValueType  # 9
     """Ended in another or an unknown way: it was skipped, filtered out or compacted, precedes a restore or the group's start,
-    or 4,096 later ranges of its partition's jobs have ended without being done.
+    or 4,096 later ranges of its partition's jobs have ended without being done. Unless it has a result, also if the
+    group's filter has changed since, or the group has a filter and the event was deleted.
     """
 
 class JobState(_JobState, metaclass=_JobStateEnumTypeWrapper):
@@ -110,7 +111,8 @@ JOB_STATE_EXPIRED: JobState.ValueType  # 8
 """Its time to live ended, or retention deleted it, before it was done."""
 JOB_STATE_ENDED: JobState.ValueType  # 9
 """Ended in another or an unknown way: it was skipped, filtered out or compacted, precedes a restore or the group's start,
-or 4,096 later ranges of its partition's jobs have ended without being done.
+or 4,096 later ranges of its partition's jobs have ended without being done. Unless it has a result, also if the
+group's filter has changed since, or the group has a filter and the event was deleted.
 """
 Global___JobState: _TypeAlias = JobState  # noqa: Y015
 
@@ -315,6 +317,7 @@ class Topic(_message.Message):
     EVENT_BYTES_PEAK_FIELD_NUMBER: _builtins.int
     KAFKA_SETTINGS_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
+    RESTORING_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """Assigned by the registry and never reused."""
     name: _builtins.str
@@ -340,6 +343,8 @@ class Topic(_message.Message):
     """If `event_bytes_max` was lowered, its highest value, which stored events can still have. Otherwise 0."""
     mirror: _builtins.str
     """The name of the mirror that writes the topic, which is read-only until the mirror is promoted. Usually empty."""
+    restoring: _builtins.bool
+    """A restore has created the topic and has not finished it, so it is read-only and can lack events and settings."""
     @_builtins.property
     def retention(self) -> Global___Retention:
         """The retention policy. If absent, events are kept forever."""
@@ -371,10 +376,11 @@ class Topic(_message.Message):
         event_bytes_peak: _builtins.int = ...,
         kafka_settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         mirror: _builtins.str = ...,
+        restoring: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["retention", b"retention"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "dedup_window_ms", b"dedup_window_ms", "earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "event_bytes_peak", b"event_bytes_peak", "id", b"id", "kafka_settings", b"kafka_settings", "mirror", b"mirror", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "pool", b"pool", "retention", b"retention"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "dedup_window_ms", b"dedup_window_ms", "earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "event_bytes_peak", b"event_bytes_peak", "id", b"id", "kafka_settings", b"kafka_settings", "mirror", b"mirror", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "pool", b"pool", "restoring", b"restoring", "retention", b"retention"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -572,6 +578,7 @@ class ConfigureTopicRequest(_message.Message):
     EVENT_BYTES_MAX_FIELD_NUMBER: _builtins.int
     RETENTION_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
+    ENDS_RESTORE_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     KAFKA_SETTINGS_FIELD_NUMBER: _builtins.int
     REMOVED_KAFKA_SETTINGS_FIELD_NUMBER: _builtins.int
@@ -584,6 +591,8 @@ class ConfigureTopicRequest(_message.Message):
     """The settings are from a backup, so they are accepted even if they conflict with the topic's other features. Ignored
     without permission to administer the cluster.
     """
+    ends_restore: _builtins.bool
+    """With `restored`, clears `Topic.restoring`."""
     partitions: _builtins.int
     """Adds partitions, up to this count: at most 1,024, and at least the current count. Most keys then map to another
     partition, so a key's new events can be delivered before its older ones. Fails with FAILED_PRECONDITION if the topic
@@ -608,13 +617,14 @@ class ConfigureTopicRequest(_message.Message):
         event_bytes_max: _builtins.int | None = ...,
         retention: Global___Retention | None = ...,
         restored: _builtins.bool = ...,
+        ends_restore: _builtins.bool = ...,
         partitions: _builtins.int | None = ...,
         kafka_settings: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         removed_kafka_settings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "partitions", b"partitions", "retention", b"retention"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitions", b"partitions", "removed_kafka_settings", b"removed_kafka_settings", "restored", b"restored", "retention", b"retention"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms", "_event_bytes_max", b"_event_bytes_max", "_partitions", b"_partitions", "dedup_window_ms", b"dedup_window_ms", "ends_restore", b"ends_restore", "event_bytes_max", b"event_bytes_max", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitions", b"partitions", "removed_kafka_settings", b"removed_kafka_settings", "restored", b"restored", "retention", b"retention"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__dedup_window_ms: _TypeAlias = _typing.Literal["dedup_window_ms"]  # noqa: Y015
     _WhichOneofArgType__dedup_window_ms: _TypeAlias = _typing.Literal["_dedup_window_ms", b"_dedup_window_ms"]  # noqa: Y015
@@ -1530,7 +1540,9 @@ class Job(_message.Message):
     ticket: _builtins.int
     """Present while a delayed event has no offset."""
     attempts: _builtins.int
-    """With RUNNING, the number of this delivery. With RETRYING, the number of failed ones."""
+    """With RUNNING, the number of this delivery. With RETRYING, the number of failed ones. With PARKED too, while
+    the shard's leader remembers `last_error`.
+    """
     next_attempt_ms: _builtins.int
     """With DELAYED and RETRYING, the earliest time of the next delivery, as Unix time in milliseconds."""
     last_error: _builtins.str
