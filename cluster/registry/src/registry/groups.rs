@@ -15,9 +15,10 @@ use weft_proto::v1::{Error, ErrorCode, GroupOrder, GroupSettings, OriginalGroupI
 use super::apply::{CommandResult, DONE, full, invalid};
 use super::limits::{
     ACCEPT_BYTES_MAX, ACK_DEADLINE_MS_MAX, ACK_DEADLINE_MS_MIN, BACKOFF_FACTOR_MAX, BACKOFF_MS_MAX, DELIVERIES_MAX,
-    FAIR_HEADER_BYTES_MAX, GROUP_LIMIT_MAX, GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX,
-    RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TOPIC_NAME_CHARS_MAX,
+    FAIR_HEADER_BYTES_MAX, GROUP_LIMIT_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX, RATE_PERIOD_MS_MAX,
+    RATE_PERIOD_MS_MIN, TOPIC_NAME_CHARS_MAX,
 };
+use super::reserves::SharedLimit;
 use super::{State, migrate_group, names, stored_group_settings};
 use crate::group_config::Config;
 
@@ -46,9 +47,7 @@ impl State {
         if self.group_names.get(&topic).is_some_and(|groups| groups.len() >= GROUPS_PER_TOPIC_MAX) {
             return Err(full("groups of this topic", GROUPS_PER_TOPIC_MAX));
         }
-        if self.groups.len() >= GROUPS_MAX {
-            return Err(full("groups", GROUPS_MAX));
-        }
+        self.check_shared(SharedLimit::Groups, &record.namespace, 1)?;
         let id = self.next_group_id;
         self.next_group_id = id.checked_add(1).ok_or_else(|| full("group ids", u32::MAX))?;
         let record = GroupRecord {

@@ -5,9 +5,10 @@ use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{BindHandler, GroupRecord, HandlerRecord, SigningKeys};
 
-use super::apply::{CommandResult, full, invalid};
+use super::apply::{CommandResult, invalid};
 use super::groups::unknown_group;
-use super::limits::{HANDLERS_MAX, SIGNING_KEY_BYTES, SIGNING_KEYS_MAX, WEBHOOK_BYTES_MAX};
+use super::limits::{SIGNING_KEY_BYTES, SIGNING_KEYS_MAX, WEBHOOK_BYTES_MAX};
+use super::reserves::SharedLimit;
 use super::webhook::Webhook;
 use super::{State, names};
 
@@ -53,9 +54,8 @@ impl State {
             if let Some(keys) = &command.signing_keys {
                 check_signing_keys(handler, keys).map_err(invalid)?;
             }
-            if group.handler.is_none() && self.handled.len() >= HANDLERS_MAX {
-                return Err(full("handlers", HANDLERS_MAX));
-            }
+            let namespace = self.topic_by_id(topic).map_or("", |topic| &topic.namespace);
+            self.check_shared(SharedLimit::Handlers, namespace, group.handler.is_none().into())?;
             // Clients cannot read the keys, so one that binds the group again must not turn off signing by accident.
             if receives_cloudevents(handler) {
                 signing_keys = command.signing_keys.as_ref().or(group.signing_keys.as_ref()).cloned();

@@ -91,6 +91,8 @@ pub const SCHEMAS_BYTES_MAX: usize = 32 << 20;
 pub const DESCRIPTORS_BYTES_MAX: usize = 128 << 10;
 /// Bytes of the descriptors of all services: 32 MiB.
 pub const DESCRIPTORS_TOTAL_BYTES_MAX: usize = 32 << 20;
+/// Bytes of the policies of all services: 16 MiB.
+pub const POLICIES_TOTAL_BYTES_MAX: usize = 16 << 20;
 /// Roles of a cluster.
 pub const ROLES_MAX: usize = 1_000;
 /// Patterns of one role.

@@ -39,6 +39,7 @@ mod quotas;
 mod recent_outcomes;
 mod recover;
 mod release_1;
+mod reserves;
 mod restored_topics;
 mod saved_tokens;
 mod schedules;

@@ -12,7 +12,8 @@ use weft_proto::internal::v1::{CreateSchedule, DeleteSchedule, PauseSchedule, Sc
 use weft_proto::v1::{CatchUp, Error, ErrorCode, Schedule, schedule};
 
 use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
-use super::limits::{CRON_BYTES_MAX, SCHEDULE_EVENT_BYTES_MAX, SCHEDULES_MAX};
+use super::limits::{CRON_BYTES_MAX, SCHEDULE_EVENT_BYTES_MAX};
+use super::reserves::SharedLimit;
 use super::{State, names};
 use crate::registry::limits::CATCH_UP_MAX;
 
@@ -62,9 +63,7 @@ impl State {
                 schedule.name
             )));
         }
-        if self.schedules.len() >= SCHEDULES_MAX {
-            return Err(full("schedules", SCHEDULES_MAX));
-        }
+        self.check_shared(SharedLimit::Schedules, &namespace, 1)?;
         let id = self.next_schedule_id.max(1);
         self.next_schedule_id = id.checked_add(1).ok_or_else(|| full("schedule ids", u32::MAX))?;
         let now = self.log_time.0;

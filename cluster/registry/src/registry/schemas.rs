@@ -11,8 +11,9 @@ use weft_proto::internal::v1::{DeleteSchema, SchemaRecord, SchemaVersion, SetSch
 use weft_proto::v1::{Compatibility, Error, ErrorCode, SchemaDefinition};
 
 use super::State;
-use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
-use super::limits::{SCHEMA_BYTES_MAX, SCHEMA_VERSIONS_MAX, SCHEMAS_BYTES_MAX};
+use super::apply::{CommandResult, DONE, failed_precondition, invalid};
+use super::limits::{SCHEMA_BYTES_MAX, SCHEMA_VERSIONS_MAX};
+use super::reserves::SharedLimit;
 
 impl State {
     /// The schema of a topic, if it has one. Its versions are never empty.
@@ -22,9 +23,9 @@ impl State {
 
     pub(super) fn set_schema(&mut self, command: &SetSchema) -> CommandResult {
         let topic = TopicId(command.topic);
-        if self.topic_by_id(topic).is_none() {
+        let Some(namespace) = self.topic_by_id(topic).map(|topic| &topic.namespace) else {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic with ID {topic}")));
-        }
+        };
         let definition = command.definition.clone().unwrap_or_default();
         check_definition(&definition)?;
         if command.compatibility() == Compatibility::Unspecified {
@@ -47,9 +48,7 @@ impl State {
         }
         record = SchemaRecord { topic: topic.0, compatibility: command.compatibility, ..record };
         let before = self.schema_of(topic).map_or(0, Message::encoded_len);
-        if self.schemas_bytes - before + record.encoded_len() > SCHEMAS_BYTES_MAX {
-            return Err(full("schemas bytes", SCHEMAS_BYTES_MAX));
-        }
+        self.check_shared(SharedLimit::SchemaBytes, namespace, record.encoded_len().saturating_sub(before))?;
         self.put_schema(record.clone());
         Ok(Outcome::Schema(record))
     }

@@ -29,7 +29,8 @@ pub use draining::{DRAINING_KEY, is_draining};
 pub use policies::{POLICIES_BYTES_MAX, SUBSETS_MAX, check_subsets, is_same_method};
 
 use super::apply::{CommandResult, DONE, failed_precondition, full};
-use super::limits::{GRPC_SERVICES_MAX, INSTANCES_MAX, INSTANCES_PER_SERVICE_MAX, SERVICES_MAX};
+use super::limits::{GRPC_SERVICES_MAX, INSTANCES_PER_SERVICE_MAX};
+use super::reserves::SharedLimit;
 use super::{State, names};
 
 /// A service with the ids of its instances.
@@ -137,6 +138,15 @@ impl State {
         self.service(namespace, name)
     }
 
+    /// Returns the HTTP routes that a namespace has below the root of a host, as their paths and services.
+    pub fn http_paths(&self, namespace: &str, host: &str) -> impl Iterator<Item = (&str, &Service)> {
+        let root = names::http_route(host, "");
+        // "0" is the character after "/".
+        let below_root = format!("{root}/")..format!("{root}0");
+        let routes = self.grpc_services.get(namespace).map(|routes| routes.range(below_root)).into_iter().flatten();
+        routes.filter_map(move |(route, name)| Some((&route[root.len()..], self.service(namespace, name)?)))
+    }
+
     /// The services of a namespace, by name. An empty namespace stands for "default".
     pub fn services(&self, namespace: &str) -> impl Iterator<Item = &Service> {
         self.services.get(names::namespace_or_default(namespace)).into_iter().flat_map(OrdMap::values)
@@ -197,14 +207,14 @@ impl State {
         }
         match known.and_then(|service| service.instance_at(&instance.address)) {
             Some(id) => instance.id = id.0,
-            None if self.instances.len() >= INSTANCES_MAX => return Err(full("instances", INSTANCES_MAX)),
-            None if known.is_some_and(|it| it.instances.len() >= INSTANCES_PER_SERVICE_MAX) => {
-                return Err(full("instances of this service", INSTANCES_PER_SERVICE_MAX));
+            None => {
+                self.check_shared(SharedLimit::Instances, &namespace, 1)?;
+                if known.is_some_and(|it| it.instances.len() >= INSTANCES_PER_SERVICE_MAX) {
+                    return Err(full("instances of this service", INSTANCES_PER_SERVICE_MAX));
+                }
+                self.check_shared(SharedLimit::Services, &namespace, known.is_none().into())?;
+                instance.id = self.allocate_instance_id();
             }
-            None if known.is_none() && self.services_total >= SERVICES_MAX => {
-                return Err(full("services", SERVICES_MAX));
-            }
-            None => instance.id = self.allocate_instance_id(),
         }
         let mut record = known.map_or_else(
             || ServiceRecord { namespace: namespace.clone(), name: name.clone(), ..Default::default() },

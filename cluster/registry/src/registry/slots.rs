@@ -9,8 +9,8 @@ use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_proto::internal::v1::{MoveSlots, ReleaseSlots, ServiceRecord, SlotPhase, SlotRecord, SlotTable};
 use weft_proto::v1::{Balance, Error};
 
-use super::apply::{CommandResult, DONE, full};
-use super::limits::SLOTS_TOTAL_MAX;
+use super::apply::{CommandResult, DONE};
+use super::reserves::SharedLimit;
 use super::{Service, State, StateError, names};
 use crate::registry::limits::{SLOTS_DEFAULT, SLOTS_MAX};
 
@@ -123,11 +123,7 @@ impl State {
     pub(super) fn check_slots_total(&self, record: &ServiceRecord) -> Result<(), Error> {
         let Some(wanted) = SlotSettings::of_service(record) else { return Ok(()) };
         let present = self.slot_settings(&record.namespace, &record.name).map_or(0, |settings| settings.slots);
-        let total: u32 = self.services_all().filter_map(Service::slot_settings).map(|settings| settings.slots).sum();
-        if total - present + wanted.slots > SLOTS_TOTAL_MAX {
-            return Err(full("slots of owned services", SLOTS_TOTAL_MAX));
-        }
-        Ok(())
+        self.check_shared(SharedLimit::Slots, &record.namespace, wanted.slots.saturating_sub(present) as usize)
     }
 
     pub(super) fn move_slots(&mut self, command: &MoveSlots) -> CommandResult {

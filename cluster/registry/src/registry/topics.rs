@@ -13,8 +13,9 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{ConfigureTopic, CreateTopic, DeleteTopic, MarkTopic, TopicRecord};
 use weft_proto::v1::{Error, ErrorCode, Partitioner};
 
-use super::apply::{CommandResult, DONE, full, invalid};
-use super::limits::{KAFKA_SETTINGS_BYTES_MAX, PARTITIONS_TOTAL_MAX, POOL_DEFAULT, TOPICS_MAX};
+use super::apply::{CommandResult, DONE, invalid};
+use super::limits::{KAFKA_SETTINGS_BYTES_MAX, POOL_DEFAULT};
+use super::reserves::SharedLimit;
 use super::{State, names};
 
 /// The number of former IDs that a topic keeps.
@@ -79,12 +80,8 @@ impl State {
         if !command.beyond_quota {
             self.check_quota_of_topics(namespace)?;
         }
-        if self.topics.len() >= TOPICS_MAX {
-            return Err(full("topics", TOPICS_MAX));
-        }
-        if self.partitions_total + u64::from(command.partitions) > PARTITIONS_TOTAL_MAX {
-            return Err(full("partitions", PARTITIONS_TOTAL_MAX));
-        }
+        self.check_shared(SharedLimit::Topics, namespace, 1)?;
+        self.check_shared(SharedLimit::Partitions, namespace, command.partitions as usize)?;
         let id = self.allocate_topic_id(command.former_ids.first().copied())?;
         let offset_floor = self.floor_of_new_topic(namespace, command);
         let record = TopicRecord {
@@ -136,9 +133,7 @@ impl State {
             let requested = record.partitions;
             return Err(invalid(format!("partitions is {before} and cannot be lowered to {requested}")));
         };
-        if self.partitions_total + u64::from(added) > PARTITIONS_TOTAL_MAX {
-            return Err(full("partitions", PARTITIONS_TOTAL_MAX));
-        }
+        self.check_shared(SharedLimit::Partitions, &record.namespace, added as usize)?;
 
         if added > 0 {
             self.pin_schedules_of(TopicId(record.id), before);
@@ -226,7 +221,7 @@ pub(super) fn configured(topic: &TopicRecord, command: &ConfigureTopic) -> Topic
     let mut record = topic.clone();
     record.dedup_window_ms = command.dedup_window_ms.unwrap_or(topic.dedup_window_ms);
     record.retention = retention::changed(topic.retention, command.retention);
-    record.is_restoring &= !command.restored;
+    record.is_restoring &= !(command.restored && command.ends_restore);
     record.has_key_lookups &= record.retention.is_some_and(|retention| retention.compacted());
 
     record.event_bytes_max = command.event_bytes_max.unwrap_or(topic.event_bytes_max);

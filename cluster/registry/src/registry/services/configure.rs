@@ -1,6 +1,5 @@
 //! Changes the settings of a service.
 
-use prost::Message;
 use weft_cluster_base::Feature;
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::Millis;
@@ -10,11 +9,9 @@ use weft_proto::v1::{self, Balance, ConfigureServiceRequest, Error, ErrorCode, P
 
 use super::{check, destinations, policies};
 use crate::registry::apply::{CommandResult, full, invalid};
-use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, DESCRIPTORS_TOTAL_BYTES_MAX, GRPC_SERVICES_MAX, SERVICES_MAX};
+use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, GRPC_SERVICES_MAX};
+use crate::registry::reserves::{SharedLimit, policy_bytes};
 use crate::registry::{Service, State, names};
-
-/// Maximum encoded size of the policies of all services.
-const POLICIES_TOTAL_BYTES_MAX: usize = 16 << 20;
 
 /// Converts a request into its registry command.
 pub fn configure_command(request: ConfigureServiceRequest) -> ConfigureService {
@@ -84,8 +81,10 @@ impl State {
                 let message = format!("there is no service {namespace}/{}", command.service);
                 return Err(error(ErrorCode::UnknownService, message));
             }
-            None if self.services_total >= SERVICES_MAX => return Err(full("services", SERVICES_MAX)),
-            None => new_record(command)?,
+            None => {
+                self.check_shared(SharedLimit::Services, namespace, 1)?;
+                new_record(command)?
+            }
         };
         let mut record = configured(previous.clone(), command, Some(self.log_time), self.level)?;
         record.thrift_sessions = self.resolve_thrift_sessions(&record, None);
@@ -133,17 +132,10 @@ impl State {
 
     /// Checks the limits on the descriptors and the policies of all services together.
     fn check_total_sizes(&self, previous: &ServiceRecord, record: &ServiceRecord) -> Result<(), Error> {
-        let exceeds = |size: fn(&ServiceRecord) -> usize, max: usize| {
-            let total = || self.services_all().map(|service| size(service.record())).sum::<usize>();
-            size(record) > size(previous) && total() - size(previous) + size(record) > max
-        };
-        if exceeds(|record| record.descriptors.len(), DESCRIPTORS_TOTAL_BYTES_MAX) {
-            return Err(full("bytes of descriptors", DESCRIPTORS_TOTAL_BYTES_MAX));
-        }
-        if exceeds(|record| record.policies.iter().map(Message::encoded_len).sum(), POLICIES_TOTAL_BYTES_MAX) {
-            return Err(full("bytes of policies", POLICIES_TOTAL_BYTES_MAX));
-        }
-        Ok(())
+        let added_descriptors = record.descriptors.len().saturating_sub(previous.descriptors.len());
+        self.check_shared(SharedLimit::DescriptorBytes, &record.namespace, added_descriptors)?;
+        let added_policies = policy_bytes(record).saturating_sub(policy_bytes(previous));
+        self.check_shared(SharedLimit::PolicyBytes, &record.namespace, added_policies)
     }
 }
 

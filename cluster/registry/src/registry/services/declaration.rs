@@ -7,7 +7,8 @@ use weft_proto::v1::Error;
 
 use super::check;
 use crate::registry::apply::{CommandResult, DONE, full, invalid};
-use crate::registry::limits::{GRPC_SERVICES_MAX, NODE_TEXT_BYTES_MAX, SERVICES_MAX};
+use crate::registry::limits::{GRPC_SERVICES_MAX, NODE_TEXT_BYTES_MAX};
+use crate::registry::reserves::SharedLimit;
 use crate::registry::{State, names};
 
 /// The maximum number of objects that define one service.
@@ -60,9 +61,7 @@ impl State {
         };
 
         check_declaration(namespace, name, declaration)?;
-        if known.is_none() && self.services_total >= SERVICES_MAX {
-            return Err(full("services", SERVICES_MAX));
-        }
+        self.check_shared(SharedLimit::Services, namespace, known.is_none().into())?;
         let mut record = known.unwrap_or_else(|| ServiceRecord {
             namespace: namespace.to_owned(),
             name: name.clone(),

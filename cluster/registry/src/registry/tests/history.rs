@@ -252,12 +252,12 @@ fn a_batch_restores_topics_as_single_commands_do() {
 }
 
 #[test]
-fn a_restored_topic_is_read_only_until_it_gets_its_settings_from_level_7() {
+fn a_restored_topic_is_read_only_until_its_restore_ends_from_level_7() {
     for (level, expected) in [(6, false), (Feature::ReadOnlyRestores.level(), true)] {
         let mut log = cluster(9, level);
         log.ok(restore_all(vec![restored("a", 5, &[70])]));
-        let configure = |restored| {
-            let change = ConfigureTopic { name: "a".into(), restored, ..Default::default() };
+        let configure = |ends_restore| {
+            let change = ConfigureTopic { name: "a".into(), restored: true, ends_restore, ..Default::default() };
             Command::ConfigureTopic(change)
         };
         assert_eq!(topic(&mut log, configure(false)).is_restoring, expected);
@@ -265,6 +265,8 @@ fn a_restored_topic_is_read_only_until_it_gets_its_settings_from_level_7() {
     }
     let record = weft_proto::internal::v1::TopicRecord { is_restoring: true, ..Default::default() };
     assert_eq!(prost::Message::encode_to_vec(&record), [0x90, 0x0c, 1], "the golden bytes of the field");
+    let end = ConfigureTopic { ends_restore: true, ..Default::default() };
+    assert_eq!(prost::Message::encode_to_vec(&end), [0xa8, 0x0b, 1], "the golden bytes of the field");
 }
 
 #[test]

@@ -109,3 +109,29 @@ fn each_identity_has_its_own_producer_names() {
     assert!(other != id && epoch == 1);
     assert_eq!([open(owned("ann")), open(owned("bob"))], [(id, 3), (other, 2)]);
 }
+
+#[test]
+fn a_namespace_that_fills_the_cluster_leaves_others_a_reserve() {
+    let create_in = |namespace: &str, name: String, partitions: u32| {
+        let Command::CreateTopic(topic) = create(&name, partitions) else { unreachable!() };
+        Command::CreateTopic(CreateTopic { namespace: namespace.into(), ..topic })
+    };
+    let filled = |level: u32| {
+        let mut log = cluster(level);
+        for number in 0..1_000 {
+            log.ok(create_in("big", format!("t{number}"), if number == 0 { 999 } else { 1_000 }));
+        }
+        log.refused_with(create_in("big", "more".into(), 1), ErrorCode::Overloaded, "1000000 partitions");
+        log
+    };
+    filled(LEVEL - 1).refused_with(create_in("small", "t".into(), 1), ErrorCode::Overloaded, "partitions");
+
+    let mut log = filled(LEVEL);
+    for namespace in (0..10).map(|number| format!("small{number}")) {
+        for number in 0..10 {
+            log.ok(create_in(&namespace, format!("t{number}"), 1_000));
+        }
+        log.refused_with(create_in(&namespace, "more".into(), 1), ErrorCode::Overloaded, "partitions");
+    }
+    log.refused_with(create_in("last", "t".into(), 1), ErrorCode::Overloaded, "partitions");
+}
