@@ -1,11 +1,12 @@
-//! Recognizes requests for the path of an HTTP handler. Applications exempt it from their own checks, so it admits only nodes.
+//! Recognizes requests for a path that visitors must not reach, however they spell it.
 
 use percent_encoding::percent_decode_str;
 use weft_cluster_base::ids::TopicId;
 
 use crate::registry::{State, names};
 
-/// Returns whether a server could route a request for `path` to a handler that is bound to the service.
+/// Returns whether a server could route a request for `path` to a handler that is bound to the service. Applications exempt that path
+/// from their own checks, so it admits only nodes.
 pub fn is_handler_path(registry: &State, namespace: &str, service: &str, path: &str) -> bool {
     if !service.starts_with(names::HTTP) {
         return false;
@@ -17,8 +18,17 @@ pub fn is_handler_path(registry: &State, namespace: &str, service: &str, path: &
     })
 }
 
+/// Returns whether a server could route a request for `path` to `prefix` or below it. `/admin.css` is not below `/admin`.
+pub fn may_be_below(path: &str, prefix: &str) -> bool {
+    passes_through(path, prefix, |path, prefix| path == prefix)
+}
+
 /// Returns whether `path` is `bound` or below it, for any server. A bound root has nothing below it.
 fn reaches(path: &str, bound: &str) -> bool {
+    passes_through(path, bound, is_same_route)
+}
+
+fn passes_through(path: &str, bound: &str, is_same: fn(&[&str], &[&str]) -> bool) -> bool {
     let bound = canonical(bound);
     let bound: Vec<&str> = segments(&bound).collect();
     let path = canonical(path.split(['?', '#']).next().unwrap_or_default());
@@ -31,7 +41,7 @@ fn reaches(path: &str, bound: &str) -> bool {
             continue;
         }
         resolved.push(segment);
-        if is_same_route(&resolved, &bound) {
+        if is_same(&resolved, &bound) {
             return true;
         }
     }

@@ -25,7 +25,7 @@ use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 pub use command::{audit_action, audit_object, dead_letter_resources, required_permission};
 pub use consumer_groups::{GroupRequest, GroupUse, check_group, new_group_owner};
-pub use handler_paths::is_handler_path;
+pub use handler_paths::{is_handler_path, may_be_below};
 pub use metadata::{
     MetadataScope, check_metadata, check_namespace_metadata, check_topic_metadata, may_see_namespace, metadata_scope,
 };

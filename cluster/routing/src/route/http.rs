@@ -1,6 +1,8 @@
 //! Routes an HTTP request to its service, by host and then by the longest path prefix.
 
-use weft_cluster_registry::access::is_handler_path;
+use std::borrow::Cow;
+
+use weft_cluster_registry::access::{is_handler_path, may_be_below};
 use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::registry::limits::SERVICE_CHARS_MAX;
 use weft_cluster_registry::registry::{Service, State, names};
@@ -19,7 +21,7 @@ pub fn http_service<'a>(registry: &'a State, namespace: &str, host: &str, path: 
 }
 
 /// Like [`http_service`] for all namespaces, but returns the service only if the request is public. A request for a private route
-/// does not fall through to a shorter one of its namespace.
+/// does not fall through to a shorter one of its namespace, in any spelling.
 pub fn public_service<'a>(registry: &'a State, method: &str, host: &str, path: &str) -> Option<&'a Service> {
     let namespaces = registry.public_namespaces();
     let is_public = |service: &&Service| {
@@ -27,17 +29,38 @@ pub fn public_service<'a>(registry: &'a State, method: &str, host: &str, path: &
         service.is_public(&CallTarget { service: &record.name, method, path })
             && !is_handler_path(registry, &record.namespace, &record.name, path)
             && http_service(registry, &record.namespace, host, path).is_some_and(|it| it.record().name == record.name)
+            && !evades_private_route(registry, &record.namespace, method, host, path)
     };
     best_route(host, path, |route| {
         namespaces.clone().filter_map(|it| registry.service_of_grpc(it, route)).find(is_public)
     })
 }
 
-fn best_route<'a>(host: &str, path: &str, holder: impl Fn(&str) -> Option<&'a Service>) -> Option<&'a Service> {
+/// Returns whether `path` misses a private route only by its spelling. One server can be an instance of both services.
+fn evades_private_route(registry: &State, namespace: &str, method: &str, host: &str, path: &str) -> bool {
+    let is_evaded = |(prefix, service): (&str, &Service)| {
+        let is_spelled_alike = path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        !is_spelled_alike
+            && !service.is_public(&CallTarget { service: &service.record().name, method, path: prefix })
+            && may_be_below(path, prefix)
+    };
+    route_hosts(host).any(|host| registry.http_paths(namespace, &host).any(is_evaded))
+}
+
+/// Returns the hosts whose routes apply to a request's host, by precedence.
+fn route_hosts(host: &str) -> impl Iterator<Item = Cow<'_, str>> {
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     };
+    // A name with a final dot is the same host, unless a route names it in that form.
+    let plain = host.strip_suffix('.');
+    let domain = plain.unwrap_or(host).split_once('.').filter(|(_, domain)| domain.ends_with(char::is_alphabetic));
+    let wildcard = domain.into_iter().map(|(_, domain)| Cow::Owned(format!("*.{domain}")));
+    [host].into_iter().chain(plain).map(Cow::Borrowed).chain(wildcard).chain([Cow::Borrowed(names::ANY_HOST)])
+}
+
+fn best_route<'a>(host: &str, path: &str, holder: impl Fn(&str) -> Option<&'a Service>) -> Option<&'a Service> {
     // `OPTIONS *` is about the whole host.
     let path = if path.starts_with('/') { path } else { "" };
     let long = path.len() > SERVICE_CHARS_MAX;
@@ -56,13 +79,7 @@ fn best_route<'a>(host: &str, path: &str, holder: impl Fn(&str) -> Option<&'a Se
         }
         None
     };
-    // A name with a final dot is the same host, unless a route names it in that form.
-    let plain = host.strip_suffix('.');
-    let domain = plain.unwrap_or(host).split_once('.').filter(|(_, domain)| domain.ends_with(char::is_alphabetic));
-    within(host)
-        .or_else(|| within(plain?))
-        .or_else(|| within(&format!("*.{}", domain?.1)))
-        .or_else(|| within(names::ANY_HOST))
+    route_hosts(host).find_map(|host| within(&host))
 }
 
 /// The path without its last segment.
@@ -73,33 +90,50 @@ fn parent(path: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use weft_proto::internal::v1::{NodeRecord, RegistryState, ServiceRecord};
+    use weft_proto::v1::Policy;
 
     use super::*;
 
+    fn service(name: &str, route: &str) -> ServiceRecord {
+        let grpc_services = vec![name.into(), route.into()];
+        ServiceRecord { namespace: "default".into(), name: name.into(), grpc_services, ..Default::default() }
+    }
+
+    fn registry(services: Vec<ServiceRecord>) -> State {
+        let nodes = vec![NodeRecord { id: 1, name: "n1".into(), registry_replica_id: 1, ..Default::default() }];
+        let registry = RegistryState { cluster_id: 7, shards_total: 1, nodes, services, ..Default::default() };
+        State::from_proto(registry).expect("a good state")
+    }
+
+    #[test]
+    fn no_spelling_of_a_private_route_is_public() {
+        let public = |record| ServiceRecord { policies: vec![Policy { public: true, ..Policy::default() }], ..record };
+        let registry = registry(vec![
+            public(service("http:site", "http://shop.example")),
+            public(service("http:cart", "http://shop.example/cart")),
+            service("http:admin", "http://shop.example/admin"),
+            public(service("http:help", "http://shop.example/admin/help")),
+            service("http:reports", "http://shop.example/Reports"),
+        ]);
+        let find = |path| public_service(&registry, "GET", "shop.example:443", path).map(|it| &*it.record().name);
+        for path in ["/admin", "/Admin", "/ADMIN/users", "//admin", "/%61dmin", "/x/../admin", "/admin;x", "/reports"] {
+            assert_eq!(find(path), None, "{path}");
+        }
+        for path in ["/", "/admin.css", "/administration", "/x/admin", "/Cart"] {
+            assert_eq!(find(path), Some("http:site"), "{path}");
+        }
+        assert_eq!(find("/admin/help/1"), Some("http:help"));
+    }
+
     #[test]
     fn the_longest_prefix_within_the_host_wins() {
-        let services = [
-            ("http:site", "http://shop.example"),
-            ("http:cart", "http://shop.example/cart"),
-            ("http:items", "http://shop.example/cart/items"),
-            ("http:any", "http://*/cart"),
-            ("http:tenant", "http://*.shop.example"),
-        ];
-        let services = services.map(|(name, route)| ServiceRecord {
-            namespace: "default".into(),
-            name: name.into(),
-            grpc_services: vec![name.into(), route.into()],
-            ..Default::default()
-        });
-        let node = NodeRecord { id: 1, name: "n1".into(), registry_replica_id: 1, ..Default::default() };
-        let registry = RegistryState {
-            cluster_id: 7,
-            shards_total: 1,
-            nodes: vec![node],
-            services: services.into(),
-            ..Default::default()
-        };
-        let registry = State::from_proto(registry).expect("a good state");
+        let registry = registry(vec![
+            service("http:site", "http://shop.example"),
+            service("http:cart", "http://shop.example/cart"),
+            service("http:items", "http://shop.example/cart/items"),
+            service("http:any", "http://*/cart"),
+            service("http:tenant", "http://*.shop.example"),
+        ]);
         let long = format!("/cart/{}", "x/".repeat(20_000));
         for (host, path, wanted) in [
             ("shop.example", "/", Some("http:site")),
