@@ -197,18 +197,16 @@ impl KafkaGroupAdmin {
         Ok((registry, topics))
     }
 
-    /// Returns the principal for a group to remember with a commit, or an empty string. An administrator of all the namespace's
-    /// topics sets offsets for others, and must not take their group.
-    pub(crate) fn committing_principal(&self, caller: &Caller, group: KafkaGroupId<'_>) -> String {
+    /// Returns the principal for a group to remember with a commit, or an empty string. Without a member ID, an administrator of all
+    /// the namespace's topics sets offsets for others, and must not take their group.
+    pub(crate) fn committing_principal(&self, caller: &Caller, group: KafkaGroupId<'_>, member_id: &str) -> String {
+        let view = self.store.view();
         if !self.is_enforced() {
-            return access::new_group_owner(&self.store.view(), caller);
+            return access::new_group_owner(&view, caller);
         }
         let all_topics = Resource::Topic(group.namespace, "*");
-        if *caller.principal == *ANONYMOUS || access::permits(&self.store.view(), caller, Permission::Admin, all_topics)
-        {
-            return String::new();
-        }
-        caller.principal.to_string()
+        let acts_for_others = member_id.is_empty() && access::permits(&view, caller, Permission::Admin, all_topics);
+        if acts_for_others || *caller.principal == *ANONYMOUS { String::new() } else { caller.principal.to_string() }
     }
 
     /// Authorizes a request that can disturb the whole group. Without access control, this does not read the group.

@@ -247,6 +247,23 @@ async fn a_group_belongs_to_the_principals_that_have_committed() {
 }
 
 #[tokio::test]
+async fn an_administrator_that_consumes_owns_its_group() {
+    let fixture = Fixture::start().await;
+    let analyst = fixture.grant("analyst".into(), Permission::Subscribe, "default", &["orders"]).await;
+    fixture.grant("team.read".into(), Permission::Subscribe, "default", &[]).await;
+    let team = fixture.grant("team.admin".into(), Permission::Admin, "default", &[]).await;
+    assert_eq!(fixture.join(&team, "orders").await, Ok(KafkaGroupError::None));
+
+    let member = KafkaMemberRef { member_id: "member-1".into(), generation: 1, ..KafkaMemberRef::default() };
+    let sync = weft_proto::internal::v1::KafkaSync { member: Some(member.clone()), ..Default::default() };
+    fixture.groups.sync(&team, BILLING, sync).await.expect("it leads the group");
+    let offsets = vec![weft_proto::internal::v1::KafkaOffset { topic: 1, ..Default::default() }];
+    assert_eq!(fixture.groups.commit(&team, BILLING, member, offsets).await, Ok(KafkaGroupError::None));
+    assert_eq!(fixture.join(&analyst, "orders").await, Err(ErrorCode::PermissionDenied));
+    fixture.node.stop().await;
+}
+
+#[tokio::test]
 async fn a_group_of_an_open_cluster_belongs_to_the_administrator() {
     let fixture = Fixture::on(weft_broker::forward::testing::node(&MemoryDisk::default()).await).await;
     assert_eq!(fixture.set(&Caller::anonymous(), &[("orders", 0, 0)]).await, Ok(()));
