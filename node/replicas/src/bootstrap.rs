@@ -162,15 +162,20 @@ async fn detect_wrong_cluster(context: &Arc<Context>) -> String {
     while !context.registry.is_cluster_verified() {
         let ProbeResults { answers, others, .. } = probe(context).await;
         let met = answers.values().any(|answer| answer.cluster_id == cluster);
-        if let Some(other) = context.links.foreign_peer().filter(|_| !met) {
+        // The other members may be starting too, while one that has lost its disk has founded a cluster of its own.
+        let is_last_round = others == 0 || Instant::now() >= deadline;
+        if let Some(other) = context.links.foreign_peer()
+            && !met
+            && is_last_round
+        {
             let name = &context.record.name;
             return format!(
                 "NODE_REFUSED: the data directory of `{name}` belongs to cluster {cluster:016x}, but only a node of another cluster \
-                 responds ({other}). Start `{name}` with its own data directory, or with an empty one to join that cluster, or correct \
-                 node.seeds"
+                 responds ({other}). If that node has lost its disk and founded a new cluster, stop it, and keep this directory. \
+                 Otherwise correct node.seeds, or start `{name}` with its own data directory, or with an empty one to join that cluster"
             );
         }
-        if others == 0 || met || Instant::now() >= deadline {
+        if met || is_last_round {
             context.registry.mark_cluster_verified();
         } else {
             sleep(PROBE_INTERVAL).await;

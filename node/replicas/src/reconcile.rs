@@ -448,9 +448,8 @@ async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
     }
     let Ok(state) = context.registry.read(PROPOSE_TIMEOUT).await else { return Ok(()) };
     for group in candidates.into_iter().filter(|group| stale(&state, group)) {
-        // Keep a replica that is still a voter and the acting leader, because its move is not complete.
-        let counted = group.voters().get(&group.replica().0) == Some(&context.me) && group.leadership().borrow().acting;
-        if counted {
+        // Keep a replica that is still a voter and the leader, because its move is not complete.
+        if group.voters().get(&group.replica().0) == Some(&context.me) && still_leads(context, &group) {
             continue;
         }
         tracing::info!(group = %group.id(), replica = %group.replica(), "removing a replica that has moved to another node");
@@ -465,4 +464,11 @@ async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// A leader whose followers were all replaced during its absence gets no response with a later term, so only the view shows its successor.
+fn still_leads(context: &Context, group: &RaftReplica) -> bool {
+    let leadership = group.leadership().borrow().clone();
+    let owner = group.id().shard().and_then(|shard| context.registry.view().borrow().owners.get(&shard).copied());
+    leadership.acting && owner.is_none_or(|owner| owner.epoch <= leadership.epoch)
 }

@@ -96,6 +96,29 @@ fn founder_of_a_grown_cluster_rejoins_with_an_empty_disk() {
     });
 }
 
+/// After a power cut, n1 has an empty disk and founds another cluster before the others start.
+#[test]
+fn intact_nodes_outlast_a_founder_that_has_started_over() {
+    let faults = vec![
+        (ms(0), Fault::Join { node: 1 }),
+        (ms(0), Fault::Join { node: 2 }),
+        (ms(15_000), Fault::Replace { node: 0, away: ms(100) }),
+        (ms(15_000), Fault::PowerLoss { nodes: vec![1], away: ms(6_000) }),
+        (ms(15_000), Fault::PowerLoss { nodes: vec![2], away: ms(8_000) }),
+    ];
+    let grown = Plan { late: 2, settings: settings(&[("node.seeds", "n1:7401")]), ..plan(94, ms(60_000), faults) };
+    run_scenario(grown, |shared| async move {
+        let founded = connect(&shared).await.cluster().status().await?;
+        shared.phase.send_replace(Phase::Storm);
+        tokio::time::sleep(ms(25_000)).await;
+
+        let intact = shared.connect_pinned(1).await;
+        eventually("n2 and n3 commit", async || intact.topics().create("later", 1).await.ok()).await;
+        assert_eq!(intact.cluster().status().await?.cluster_id, founded.cluster_id);
+        Ok(())
+    });
+}
+
 /// n1 and n2 restart after n3 has been replaced. They must not wait for the previous n3 to accept them.
 #[test]
 fn restarted_nodes_do_not_wait_for_a_replaced_peer() {
@@ -140,6 +163,34 @@ fn node_that_nothing_can_replace_keeps_its_votes() {
     let verdict = run_checked(Plan { forget_after: ms(2_000), producers: 1, ..plan(91, ms(26_000), faults) });
     let gap = longest_gap(&verdict, fault_time(&verdict, "Kill { node: 1").expect("n2 is killed"));
     assert!(gap < ms(10_000), "n1 and n3 are a quorum: {gap:?}");
+}
+
+/// All three original nodes are replaced while n1 is isolated, so none of its followers can tell it that it no longer leads.
+#[test]
+fn isolated_leader_returns_after_all_its_followers_were_replaced() {
+    let faults = vec![
+        (ms(500), Fault::Partition { side: vec![0], clients: false, lasts: ms(25_000) }),
+        (ms(3_000), Fault::Join { node: 3 }),
+        (ms(3_500), Fault::Join { node: 4 }),
+        (ms(4_000), Fault::Join { node: 5 }),
+        (ms(10_000), Fault::Drain { node: 1 }),
+        (ms(15_000), Fault::Drain { node: 2 }),
+    ];
+    let replaced = Plan { nodes: 6, late: 3, shards: 4, forget_after: ms(2_000), ..plan(93, ms(60_000), faults) };
+    run_scenario(replaced, |shared| async move {
+        connect(&shared).await;
+        shared.phase.send_replace(Phase::Storm);
+        tokio::time::sleep(ms(30_000)).await;
+
+        let client = shared.connect_pinned(3).await;
+        let has_returned = async || {
+            let is_healthy = client.cluster().status().await.ok()?.healthy;
+            let members = client.cluster().members().await.ok()?;
+            (is_healthy && members.iter().any(|member| member.name == "n1" && member.replicas > 0)).then_some(())
+        };
+        eventually("n1 holds shards again", has_returned).await;
+        Ok(())
+    });
 }
 
 /// n1 is the only seed, and is down when the others restart.
