@@ -10,7 +10,7 @@ use weft_proto::v1::{Error, ErrorCode, StartAt, SubscribeOpen, Watch};
 /// Returns the first offset that an observer reads. From an offset in a gap, it continues with the first event after the gap.
 ///
 /// # Errors
-/// `OFFSET_TRIMMED` if the offset was deleted, or `INVALID_ARGUMENT` if it is past the end.
+/// `OFFSET_TRIMMED` if the offset was deleted or a watch has seen lost events, or `INVALID_ARGUMENT` if it is past the end.
 pub fn start_offset(open: &SubscribeOpen, stat: &PartitionStat) -> Result<u64, Error> {
     let PartitionStat { partition, start_offset, end_offset, gaps, .. } = stat;
     // An observer must not start within an open transaction, or it would see only a part of it.
@@ -22,6 +22,13 @@ pub fn start_offset(open: &SubscribeOpen, stat: &PartitionStat) -> Result<u64, E
         StartAt::Last => history::step_back(stable_offset, open.offset, gaps).max(*start_offset),
         StartAt::Time => stat.since_offset,
     };
+    if open.watch.is_some() && gaps.iter().any(|gap| gap.start < offset && offset < gap.end) {
+        let message = format!(
+            "the watch has received events of partition {partition} that were lost in a restore, a promotion or a recovery; \
+             discard what it has received, and watch again from the start"
+        );
+        return Err(error(ErrorCode::OffsetTrimmed, message));
+    }
     if (*start_offset..=*end_offset).contains(&offset) || history::is_in_gap(offset, gaps) {
         return Ok(offset);
     }
@@ -57,6 +64,16 @@ mod tests {
     use weft_proto::v1::OffsetGap;
 
     use super::*;
+
+    #[test]
+    fn a_watch_does_not_continue_from_lost_events() {
+        let stat = PartitionStat { end_offset: 5, gaps: vec![OffsetGap { start: 5, end: 100 }], ..Default::default() };
+        for (offset, expected) in [(4, Ok(4)), (5, Ok(5)), (6, Err(ErrorCode::OffsetTrimmed)), (100, Ok(100))] {
+            let watch = Some(Watch::default());
+            let open = SubscribeOpen { start: StartAt::Offset.into(), offset, watch, ..SubscribeOpen::default() };
+            assert_eq!(start_offset(&open, &stat).map_err(|error| error.code()), expected, "{offset}");
+        }
+    }
 
     #[test]
     fn accepts_offsets_in_gaps_and_rejects_others_outside_the_partition() {
