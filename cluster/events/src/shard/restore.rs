@@ -193,7 +193,8 @@ impl State {
         let is_recent = log_time.0.saturating_add(i64::from(window_ms)) > self.log_time.0;
         if is_recent && !original.producer.is_some_and(is_shard) && self.seen.check_capacity(id).is_ok() {
             for event in self.restored_ids(batch) {
-                if self.seen.find(id, &event, log_time, window_ms).is_none() {
+                // Like the source, the shard remembers the newest event with an ID. Older releases remember the first.
+                if self.seen.keeps_ids() || self.seen.find(id, &event, log_time, window_ms).is_none() {
                     let offset = Offset(base_offset.0 + u64::from(event.index));
                     self.seen.remember(id, event.key, FirstAppend { offset, epoch, ticket: None, at: log_time });
                 }
