@@ -1,5 +1,6 @@
 //! Events are pushed to a service or a webhook while shard leaders and the receiver crash.
 
+mod crashes;
 mod long_jobs;
 mod signatures;
 

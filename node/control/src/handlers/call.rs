@@ -48,6 +48,8 @@ pub struct Invocation {
 pub struct InvokeError {
     /// Whether the handler may have received the events. False if the instance lacks the method, or a webhook requests a pause.
     pub sent: bool,
+    /// Whether the call was cut off, as by a crash of the handler's process.
+    pub is_lost: bool,
     /// A description of the failure.
     pub reason: String,
 }
@@ -147,7 +149,7 @@ fn from_unary_error(error: UnaryError, service: &str, method: &str) -> InvokeErr
     match error {
         // An instance that lacks the method has not processed the events, so they wait for one that has it.
         UnaryError::Refused(status) => {
-            InvokeError { sent: status.code() != Code::Unimplemented, reason: describe(status) }
+            InvokeError { sent: status.code() != Code::Unimplemented, is_lost: false, reason: describe(status) }
         }
         UnaryError::Failed(failure) => from_call_error(failure, service),
     }
@@ -166,12 +168,15 @@ pub(super) fn from_call_error(failure: CallError, service: &str) -> InvokeError 
                 ErrorCode::NotReady,
             ];
             let sent = !(failed.not_sent && transient.contains(&failed.error.code()));
-            InvokeError { sent, reason: failed.error.message }
+            let is_lost = !failed.not_sent && failed.error.code() == ErrorCode::OutcomeUnknown;
+            InvokeError { sent, is_lost, reason: failed.error.message }
         }
-        CallError::Reset(code) => {
-            InvokeError { sent: true, reason: format!("an instance of {service} reset the call with code {code}") }
-        }
-        CallError::Gone => InvokeError { sent: true, reason: "the call was cancelled".into() },
+        CallError::Reset(code) => InvokeError {
+            sent: true,
+            is_lost: true,
+            reason: format!("an instance of {service} reset the call with code {code}"),
+        },
+        CallError::Gone => InvokeError { sent: true, is_lost: false, reason: "the call was cancelled".into() },
     }
 }
 
@@ -264,8 +269,11 @@ fn parse_responses(spec: &PushSpec, encoded: Bytes, events: usize) -> Result<Vec
         false => HandleResponse::decode(encoded).map(|response| vec![response]),
     };
     let HandlerRecord { service, method, .. } = &spec.handler;
-    let invalid =
-        |what: String| InvokeError { sent: true, reason: format!("{service} responded to {method} with {what}") };
+    let invalid = |what: String| InvokeError {
+        sent: true,
+        is_lost: false,
+        reason: format!("{service} responded to {method} with {what}"),
+    };
     let responses = responses.map_err(|error| invalid(format!("a malformed message: {error}")))?;
     if responses.len() != events {
         return Err(invalid(format!("the wrong number of responses: {} instead of {events}", responses.len())));
@@ -371,8 +379,9 @@ mod tests {
 
     #[test]
     fn a_timeout_names_its_remedy() {
-        let reason =
-            |deadline| explain_timeout(InvokeError { sent: true, reason: "no".into() }, deadline, "wait").reason;
+        let reason = |deadline| {
+            explain_timeout(InvokeError { sent: true, is_lost: false, reason: "no".into() }, deadline, "wait").reason
+        };
         assert!(reason(Instant::now()).contains("may still be running: wait"));
         assert_eq!(reason(Instant::now() + HTTP_CALL_MAX), "no");
     }

@@ -11,6 +11,7 @@ mod pacing;
 mod pauses;
 mod pending;
 mod push;
+mod suspects;
 mod thrift;
 mod timeouts;
 mod token;
@@ -254,6 +255,7 @@ impl HandlerDispatcher {
                     health: health.clone(),
                     finishes: finishes_out,
                     stop: stop.clone(),
+                    lost_calls: suspects::LostCalls::default(),
                 };
                 self.running.lock().insert(key, RunningPush { spec, stop, finishes, health });
                 tasks.spawn("push to a handler", self.pushes.track_future(push.run()));

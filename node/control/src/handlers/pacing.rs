@@ -27,6 +27,8 @@ struct PacerState {
     /// The shards that wait for the limit, ordered by the number of their last call.
     line: BTreeSet<(u64, u32)>,
     calls: u64,
+    /// Whether a call in flight has an event that may crash the handler.
+    runs_suspect: bool,
 }
 
 /// One shard's access to its group's limit.
@@ -46,6 +48,9 @@ pub(super) struct PacedCall {
     ticket: CallTicket,
     call: TimedCall,
     latency: Option<Duration>,
+    is_suspect: bool,
+    /// It exceeds the limit after a timeout, to find out whether the server or only the earlier jobs hang.
+    pub(super) is_probe: bool,
 }
 
 impl GroupPacers {
@@ -59,6 +64,7 @@ impl GroupPacers {
                 guard: TimeoutGuard::default(),
                 line: BTreeSet::new(),
                 calls: 0,
+                runs_suspect: false,
             }))
         });
         groups.insert(group, Arc::downgrade(&state));
@@ -68,10 +74,16 @@ impl GroupPacers {
 }
 
 impl ShardPacer {
+    /// Whether the next suspect must wait for the call of another.
+    pub(super) fn runs_suspect(&self) -> bool {
+        self.state.borrow().runs_suspect
+    }
+
     /// Starts a call that must end within `timeout`, or else waits in line until `leave_line`.
-    pub(super) fn try_start(&mut self, timeout: Duration) -> Option<PacedCall> {
+    pub(super) fn try_start(&mut self, timeout: Duration, is_suspect: bool) -> Option<PacedCall> {
         let started = Instant::now();
         let mut ticket = None;
+        let mut is_probe = false;
         self.retry_at = None;
         self.changes.mark_unchanged();
         self.state.send_if_modified(|state| {
@@ -79,9 +91,13 @@ impl ShardPacer {
             let exceeds_limit = state.concurrency.free_slots() == 0;
             if let Some(until) = state.guard.blocked_until(started, exceeds_limit) {
                 self.retry_at = Some(until);
-            } else if ahead == 0 || ahead < state.concurrency.free_slots() {
+            } else if (ahead == 0 || ahead < state.concurrency.free_slots()) && !(is_suspect && state.runs_suspect) {
                 match state.concurrency.start(started.into_std(), timeout) {
-                    Ok(granted) => ticket = Some((granted, state.guard.start(started, timeout, exceeds_limit))),
+                    Ok(granted) => {
+                        let call = state.guard.start(started, timeout, exceeds_limit);
+                        is_probe = call.is_probe || exceeds_limit && state.guard.has_timed_out(started);
+                        ticket = Some((granted, call));
+                    }
                     Err(retry_at) => self.retry_at = Some(retry_at.into()),
                 }
             }
@@ -91,12 +107,13 @@ impl ShardPacer {
             }
             let was_in_line = state.line.remove(&self.position);
             state.calls += 1;
+            state.runs_suspect |= is_suspect;
             self.position.0 = state.calls;
             was_in_line
         });
         self.is_waiting = ticket.is_none();
         let (ticket, call) = ticket?;
-        Some(PacedCall { state: self.state.clone(), ticket, call, latency: None })
+        Some(PacedCall { state: self.state.clone(), ticket, call, latency: None, is_suspect, is_probe })
     }
 
     /// Lets the other shards pass, because this one has no call to start.
@@ -134,6 +151,7 @@ impl Drop for PacedCall {
         let now = Instant::now();
         self.state.send_modify(|state| {
             state.concurrency.finish(now.into_std(), self.ticket, self.latency);
+            state.runs_suspect &= !self.is_suspect;
             state.guard.finish(now, self.call, self.latency.is_some());
         });
     }
@@ -151,15 +169,15 @@ mod tests {
     async fn shards_take_turns_for_their_groups_limit() {
         let pacers = GroupPacers::default();
         let [mut first, mut second] = [0, 1].map(|partition| pacers.join(GroupId(1), partition));
-        let call = first.try_start(TIMEOUT).expect("the limit starts at one call");
-        assert!(first.try_start(TIMEOUT).is_none() && second.try_start(TIMEOUT).is_none());
-        assert!(pacers.join(GroupId(2), 0).try_start(TIMEOUT).is_some(), "another group has its own limit");
+        let call = first.try_start(TIMEOUT, false).expect("the limit starts at one call");
+        assert!(first.try_start(TIMEOUT, false).is_none() && second.try_start(TIMEOUT, false).is_none());
+        assert!(pacers.join(GroupId(2), 0).try_start(TIMEOUT, false).is_some(), "another group has its own limit");
 
         assert!(second.ready().now_or_never().is_none());
         drop(call);
         assert!(second.ready().now_or_never().is_some());
-        assert!(first.try_start(TIMEOUT).is_none(), "the other shard has waited longer");
+        assert!(first.try_start(TIMEOUT, false).is_none(), "the other shard has waited longer");
         drop(second);
-        assert!(first.ready().now_or_never().is_some() && first.try_start(TIMEOUT).is_some());
+        assert!(first.ready().now_or_never().is_some() && first.try_start(TIMEOUT, false).is_some());
     }
 }

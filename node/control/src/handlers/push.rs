@@ -42,6 +42,7 @@ use super::health::HandlerHealth;
 use super::outputs::RoutedResponse;
 use super::pacing::ShardPacer;
 use super::pending::PendingFrames;
+use super::suspects::LostCalls;
 use super::{DispatcherState, PushSpec};
 
 /// Backoff for rejoining the group and for retrying unreachable instances.
@@ -115,6 +116,7 @@ pub(super) struct PushTask {
     pub(super) finishes: mpsc::Receiver<FinishRequest>,
     /// Cancelled when this node should stop pushing the group.
     pub(super) stop: CancellationToken,
+    pub(super) lost_calls: LostCalls,
 }
 
 impl PushTask {

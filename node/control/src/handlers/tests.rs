@@ -187,7 +187,7 @@ fn all(verdict: Verdict, events: &[PushEvent]) -> CallResult {
 async fn events_wait_for_an_instance_and_are_handled_once() {
     let world = World::start(|turn, events| match turn {
         // An unreachable instance does not count as a failure of the events.
-        0..3 => Err(InvokeError { sent: false, reason: "unreachable".into() }),
+        0..3 => Err(InvokeError { sent: false, is_lost: false, reason: "unreachable".into() }),
         _ => all(Verdict::Handled, events),
     })
     .await;
@@ -251,7 +251,7 @@ async fn a_group_whose_calls_are_stuck_leaves_others_half_of_an_instance() {
 #[tokio::test]
 async fn retries_failed_calls() {
     let world = World::start(|turn, events| match turn {
-        0 => Err(InvokeError { sent: true, reason: "Internal".into() }),
+        0 => Err(InvokeError { sent: true, is_lost: false, reason: "Internal".into() }),
         1 => Ok(Vec::new()),
         _ => all(Verdict::Handled, events),
     })
@@ -295,7 +295,7 @@ async fn logs_topic_and_group_of_failing_handler() {
     let written = log.clone();
     let logged = tracing_subscriber::fmt().with_ansi(false).with_writer(move || written.clone()).finish();
     let _of_this_thread = tracing::subscriber::set_default(logged);
-    let world = World::start(|_, _| Err(InvokeError { sent: true, reason: "no".into() })).await;
+    let world = World::start(|_, _| Err(InvokeError { sent: true, is_lost: false, reason: "no".into() })).await;
     world.register().await;
     world.store(1).await;
     world.until("it fails", async || world.state() == HandlerState::Failing).await;
@@ -388,7 +388,7 @@ async fn applies_verdict_that_arrives_before_call_returns() {
 async fn poison_event_does_not_use_up_the_deliveries_of_its_batch() {
     const POISON: u64 = 2;
     let world = World::start(|_, events| match events.iter().any(|event| event.offset == POISON) {
-        true => Err(InvokeError { sent: true, reason: "Internal".into() }),
+        true => Err(InvokeError { sent: true, is_lost: false, reason: "Internal".into() }),
         false => all(Verdict::Handled, events),
     })
     .await;

@@ -27,6 +27,7 @@ pub(super) async fn handle(
     let Invocation { namespace, handler, mut request, deadline, .. } = invocation;
     let invalid = |what: String| InvokeError {
         sent: true,
+        is_lost: false,
         reason: format!("{} responded to {HANDLE} with {what}", handler.service),
     };
     let PushEvent { partition, offset, attempt, event, token } =

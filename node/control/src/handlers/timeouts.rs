@@ -16,6 +16,8 @@ pub(super) struct TimedCall {
     timeout: Duration,
     /// The number of calls in flight when it started, including itself.
     concurrency: u32,
+    /// It has exceeded the ceiling.
+    pub(super) is_probe: bool,
 }
 
 /// Restricts the calls that the adaptive limit would allow.
@@ -26,6 +28,8 @@ pub(super) struct TimeoutGuard {
     excess: Option<(u32, Instant)>,
     /// The most calls in flight after a timeout, and until when.
     ceiling: Option<(u32, Instant)>,
+    /// When a call may exceed the ceiling, while nothing has been responded to since a timeout. Perhaps only the jobs hang.
+    probe_at: Option<Instant>,
     /// The latest start of a call that was responded to.
     responded_start: Option<Instant>,
 }
@@ -34,20 +38,32 @@ impl TimeoutGuard {
     /// Returns the time until which no call may start, unless one ends.
     pub(super) fn blocked_until(&self, now: Instant, exceeds_limit: bool) -> Option<Instant> {
         match (self.ceiling, self.excess) {
-            (Some((calls, until)), _) if self.in_flight >= calls && now < until => Some(until),
+            (Some((calls, until)), _) if self.in_flight >= calls && now < until => match self.probe_at {
+                Some(at) if at <= now => None,
+                probe_at => probe_at.or(Some(until)),
+            },
             (_, Some((_, until))) if exceeds_limit && now < until => Some(until),
             _ => None,
         }
     }
 
+    /// Whether a call has recently timed out without being overtaken.
+    pub(super) fn has_timed_out(&self, now: Instant) -> bool {
+        self.ceiling.is_some_and(|(_, until)| now < until)
+    }
+
     /// Records a call. While a server is silent, the pause between calls beyond the limit doubles.
     pub(super) fn start(&mut self, now: Instant, timeout: Duration, exceeds_limit: bool) -> TimedCall {
+        let is_probe = self.has_timed_out(now) && self.ceiling.is_some_and(|(calls, _)| self.in_flight >= calls);
+        if is_probe {
+            self.probe_at = Some(now + timeout);
+        }
         self.in_flight += 1;
         if exceeds_limit && timeout < SHORT_TIMEOUT {
             let count = self.excess.map_or(1, |(count, _)| count.saturating_add(1));
             self.excess = Some((count, now + Duration::from_secs(1 << count.min(4))));
         }
-        TimedCall { started: now, timeout, concurrency: self.in_flight }
+        TimedCall { started: now, timeout, concurrency: self.in_flight, is_probe }
     }
 
     /// Records the end of a call. A timeout halves the concurrency, unless a later call has overtaken this one: then only its job hangs.
@@ -55,18 +71,21 @@ impl TimeoutGuard {
         let latency = now - call.started;
         if has_response {
             self.excess = None;
+            self.probe_at = None;
             self.responded_start = self.responded_start.max(Some(call.started));
             if let Some((calls, _)) = &mut self.ceiling
                 && call.concurrency >= *calls
                 && latency < call.timeout / 2
             {
-                *calls += 1;
+                // A probe that has overtaken the silent calls shows that they did not wait in a queue.
+                *calls = if call.is_probe && self.in_flight > 1 { u32::MAX } else { calls.saturating_add(1) };
             }
         } else if latency >= call.timeout.mul_f64(0.9)
             && call.concurrency > 1
             && self.responded_start <= Some(call.started)
         {
             self.ceiling = Some(((self.in_flight / 2).max(1), now + CEILING_LIFETIME));
+            self.probe_at = Some(now + call.timeout / 2);
         }
         self.in_flight -= 1;
     }

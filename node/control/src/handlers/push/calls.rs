@@ -60,6 +60,7 @@ impl PushSession<'_> {
         let limits = self.current_limits();
         while self.calls.len() < limits.calls_max
             && self.pending.accepts_outputs()
+            && let Some(is_suspect) = self.pass_waiting_suspects()
             && let Some(instance) = self.next(limits)
         {
             let shared = self.push.shared.clone();
@@ -83,10 +84,17 @@ impl PushSession<'_> {
             // The latency of a batch follows its size, and so does not show waiting.
             let mut paced = None;
             if limits.events_max == 1 {
-                paced = self.pacer.try_start(call_timeout(&shared, &spec, deadline - now));
+                paced = self.pacer.try_start(call_timeout(&shared, &spec, deadline - now), is_suspect);
                 if paced.is_none() {
                     return;
                 }
+            }
+
+            // The oldest events are the neighbours of those that hang.
+            if paced.as_ref().is_some_and(|paced| paced.is_probe && !is_suspect)
+                && let Some(newest) = self.waiting.iter().rposition(|held| held.delivery.attempt == 1)
+            {
+                self.waiting.make_contiguous()[..=newest].rotate_right(1);
             }
 
             let mut events = self.take(now, instance, limits);
@@ -114,6 +122,18 @@ impl PushSession<'_> {
             }));
         }
         self.pacer.leave_line();
+    }
+
+    /// Moves the first event that may start to the front, and returns whether it is a suspect. Only one event of a key is in flight, so
+    /// no order depends on this.
+    fn pass_waiting_suspects(&mut self) -> Option<bool> {
+        let max_deliveries = self.group_config().max_deliveries;
+        let runs_suspect = self.pacer.runs_suspect();
+        let suspects = self.waiting.iter().map(|held| self.push.lost_calls.is_suspect(&held.delivery, max_deliveries));
+        let (index, is_suspect) = suspects.enumerate().find(|(_, is_suspect)| !(*is_suspect && runs_suspect))?;
+        let next = self.waiting.remove(index)?;
+        self.waiting.push_front(next);
+        Some(is_suspect)
     }
 
     /// Returns whether the webhook is paused, and if so, schedules the next call for the end of the pause.

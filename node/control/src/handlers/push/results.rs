@@ -25,6 +25,10 @@ impl PushSession<'_> {
             }
             return;
         };
+        let error = outcome.as_ref().err();
+        if self.limits.events_max == 1 && error.is_none_or(|error| error.sent) {
+            self.push.lost_calls.record(&events[0].delivery, error.is_some_and(|error| error.is_lost));
+        }
         match outcome {
             Ok(responses) => {
                 self.backoffs = 0;
@@ -36,7 +40,7 @@ impl PushSession<'_> {
                 }
                 events.into_iter().zip(responses).for_each(|(held, response)| self.settle(&held, response));
             }
-            Err(InvokeError { sent: false, reason }) => {
+            Err(InvokeError { sent: false, reason, .. }) => {
                 self.push.health.set(&shared, HandlerState::Waiting, reason);
                 // Calls that a service's limit rejects together are one step, or the pause would be at its maximum at once.
                 if self.backoff_until.is_none() {
@@ -45,7 +49,7 @@ impl PushSession<'_> {
                 }
                 events.into_iter().rev().for_each(|held| self.waiting.push_front(held));
             }
-            Err(InvokeError { sent: true, reason }) => {
+            Err(InvokeError { sent: true, reason, .. }) => {
                 shared.metrics.failures.inc();
                 self.push.health.set(&shared, HandlerState::Failing, reason.clone());
                 let again = RoutedResponse::retry(reason);

@@ -23,12 +23,13 @@ use hyper_util::rt::TokioTimer;
 use tokio::time::{Instant, timeout_at};
 use weft_batch::is_webhook;
 use weft_cluster_base::caller::Trace;
+use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::Webhook;
 use weft_host::{Host, Tasks};
 use weft_net::endpoint::TaskSpawner;
 use weft_net::http1::{DEFAULT_IDLE_TIMEOUT, RESPONSE_HEADERS_MAX};
-use weft_proto::internal::v1::SigningKeys;
-use weft_proto::v1::HandleResponse;
+use weft_proto::internal::v1::{PushRequest, SigningKeys};
+use weft_proto::v1::{HandleResponse, Verdict};
 use weft_registry::RegistryHandle;
 
 use super::call::{Invocation, InvokeError};
@@ -116,7 +117,7 @@ impl WebhookClient {
         let view = self.registry.view().borrow().clone();
         match token.and_then(|token| view.registry.group_by_id(token.group)) {
             Some(group) if group.handler.as_ref() == Some(&invocation.handler) => Ok(group.signing_keys.clone()),
-            _ => Err(InvokeError { sent: false, reason: "the group's handler has changed".to_owned() }),
+            _ => Err(InvokeError { sent: false, is_lost: false, reason: "the group's handler has changed".to_owned() }),
         }
     }
 
@@ -131,7 +132,8 @@ impl WebhookClient {
         signing_keys: Option<&SigningKeys>,
     ) -> Result<HandleResponse, InvokeError> {
         let webhook = Webhook::read(&invocation.handler.service);
-        let Webhook { address, .. } = webhook.map_err(|wrong| InvokeError { sent: true, reason: wrong.to_string() })?;
+        let Webhook { address, .. } =
+            webhook.map_err(|wrong| InvokeError { sent: true, is_lost: false, reason: wrong.to_string() })?;
         let post = self.post(&invocation, trace, signing_keys)?;
         let response =
             self.exchange(&invocation.handler.service, &address, post.map(Full::new), invocation.deadline).await?;
@@ -145,7 +147,14 @@ impl WebhookClient {
         signing_keys: Option<&SigningKeys>,
     ) -> Result<Request<Bytes>, InvokeError> {
         let post = request::post(handler, request, trace, &self.origin, signing_keys, self.unix_time().as_secs());
-        post.map_err(|reason| InvokeError { sent: true, reason })
+        post.map_err(|reason| InvokeError { sent: true, is_lost: false, reason })
+    }
+
+    fn keeps_results(&self, request: &PushRequest) -> bool {
+        let registry = self.registry.view().borrow().registry.clone();
+        let topic = registry.topic(&request.namespace, &request.topic);
+        let group = topic.and_then(|topic| registry.group(TopicId(topic.id), &request.group));
+        group.and_then(|group| group.settings.as_ref()).is_some_and(|settings| settings.keep_results_ms() > 0)
     }
 
     fn unix_time(&self) -> Duration {
@@ -163,7 +172,7 @@ impl WebhookClient {
         B: Body<Data = Bytes>,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let Invocation { namespace, handler, deadline, pauses, .. } = invocation;
+        let Invocation { namespace, handler, request, deadline, pauses } = invocation;
         let (head, body) = response.into_parts();
         let now = UNIX_EPOCH + self.unix_time();
         let retry_after = response::retry_after(&head.headers, now);
@@ -171,7 +180,7 @@ impl WebhookClient {
         if let Some(delay) = retry_after.filter(|_| head.status == StatusCode::TOO_MANY_REQUESTS) {
             let reason = format!("{address} returned {}: paused for {} s (Retry-After)", head.status, delay.as_secs());
             pauses.start(&namespace, &handler, delay, &reason);
-            return Err(InvokeError { sent: false, reason });
+            return Err(InvokeError { sent: false, is_lost: false, reason });
         }
         // A webhook's 410 is about its URL, so the events wait. A service's is about one job, like any other failure.
         if head.status == StatusCode::GONE && is_webhook(&handler.service) {
@@ -180,11 +189,16 @@ impl WebhookClient {
                 GONE_PAUSE.as_secs()
             );
             pauses.start(&namespace, &handler, GONE_PAUSE, &reason);
-            return Err(InvokeError { sent: false, reason });
+            return Err(InvokeError { sent: false, is_lost: false, reason });
         }
-        // A body that is too long or times out is dropped. The status alone still decides the outcome.
         let body = timeout_at(deadline, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
-        let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
+        let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes());
+        // Otherwise nobody needs the body, and the status alone decides the outcome.
+        if body.is_none() && head.status.is_success() && self.keeps_results(&request) {
+            let reason = format!("the job has run, but its result from {address} is incomplete or over 256 KiB");
+            return Ok(HandleResponse { verdict: Verdict::Park.into(), reason, ..HandleResponse::default() });
+        }
+        let body = body.unwrap_or_default();
         response::read(address, &handler.service, &head, body, retry_after)
     }
 
@@ -202,9 +216,14 @@ impl WebhookClient {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(failure)) => {
                 let why = failure.source().map_or_else(|| failure.to_string(), ToString::to_string);
-                Err(InvokeError { sent: !failure.is_connect(), reason: format!("{address}: {why}") })
+                let sent = !failure.is_connect();
+                Err(InvokeError { sent, is_lost: sent, reason: format!("{address}: {why}") })
             }
-            Err(_) => Err(InvokeError { sent: true, reason: format!("{address} did not respond before the timeout") }),
+            Err(_) => Err(InvokeError {
+                sent: true,
+                is_lost: false,
+                reason: format!("{address} did not respond before the timeout"),
+            }),
         }
     }
 }

@@ -39,8 +39,11 @@ pub(super) fn read(
     let is_accepted =
         head.status == StatusCode::ACCEPTED && text(&head.headers, VERDICT).eq_ignore_ascii_case("accepted");
     if head.status.is_success() && outputs::is_content_type(text(&head.headers, CONTENT_TYPE)) {
-        let invalid =
-            |problem: &str| InvokeError { sent: true, reason: format!("{address} returned outputs, but {problem}") };
+        let invalid = |problem: &str| InvokeError {
+            sent: true,
+            is_lost: false,
+            reason: format!("{address} returned outputs, but {problem}"),
+        };
         // An older node takes any other success for an ack, and would drop the outputs.
         if !is_accepted {
             return Err(invalid("not with status 202 and the header `weft-verdict: accepted`"));
@@ -52,6 +55,10 @@ pub(super) fn read(
     if is_accepted {
         return Ok(HandleResponse { verdict: Verdict::Accepted.into(), ..HandleResponse::default() });
     }
+    if is_postponement(&head.headers) && (head.status != StatusCode::SERVICE_UNAVAILABLE || retry_after.is_none()) {
+        let reason = format!("{address} postponed the job, but not with status 503 and whole seconds in Retry-After");
+        return Err(InvokeError { sent: true, is_lost: false, reason });
+    }
     if head.status.is_success() {
         let result = result(&head.headers, body);
         return Ok(HandleResponse { verdict: Verdict::Handled.into(), result, ..HandleResponse::default() });
@@ -60,7 +67,7 @@ pub(super) fn read(
     match retry_after.filter(|_| head.status == StatusCode::SERVICE_UNAVAILABLE) {
         Some(delay) => {
             let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
-            let postpone = text(&head.headers, VERDICT).eq_ignore_ascii_case("postpone");
+            let postpone = is_postponement(&head.headers);
             Ok(HandleResponse {
                 verdict: Verdict::Retry.into(),
                 delay_ms,
@@ -69,7 +76,7 @@ pub(super) fn read(
                 ..HandleResponse::default()
             })
         }
-        None => Err(InvokeError { sent: true, reason }),
+        None => Err(InvokeError { sent: true, is_lost: false, reason }),
     }
 }
 
@@ -113,11 +120,16 @@ fn without_secrets(text: &str, url: &str) -> String {
     text
 }
 
-/// Returns the delay in `Retry-After`, at most a day.
+fn is_postponement(headers: &HeaderMap) -> bool {
+    text(headers, VERDICT).eq_ignore_ascii_case("postpone")
+}
+
+/// Returns the delay in `Retry-After`. Unless it postpones a job, it is at most a day.
 pub(super) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let date = headers.get(DATE).map(|date| date.as_bytes());
     let delay = weft_mesh::parse_retry_after(headers.get(RETRY_AFTER)?.as_bytes(), date, now)?;
-    Some(delay.min(Duration::from_millis(BACKOFF_MS_MAX.into())))
+    let ms_max = if is_postponement(headers) { u32::MAX } else { BACKOFF_MS_MAX };
+    Some(delay.min(Duration::from_millis(ms_max.into())))
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> &str {
@@ -170,6 +182,7 @@ mod tests {
             (503, vec![("retry-after", "Sun Dec 20 06:01:00 2026")], 30_000),
             (503, vec![("retry-after", "Sun, 20 Dec 2026 06:00:00 GMT")], 0),
             (503, vec![("retry-after", "999999999")], BACKOFF_MS_MAX),
+            (503, vec![("retry-after", "259200"), ("weft-verdict", "postpone")], 259_200_000),
             (
                 503,
                 vec![("date", "Sun, 20 Dec 2026 06:00:00 GMT"), ("retry-after", "Sun, 20 Dec 2026 06:01:00 GMT")],
@@ -184,6 +197,8 @@ mod tests {
             (503, vec![], "503"),
             (429, vec![("retry-after", "soon")], "429"),
             (404, vec![], "404"),
+            (200, vec![("weft-verdict", "postpone")], "not with status 503"),
+            (503, vec![("weft-verdict", "postpone"), ("retry-after", "1.5")], "whole seconds"),
             (302, vec![("location", "https://b/?key=5ec2e7")], "\"https://b/?(left out)\", but redirects"),
         ] {
             let found = interpret(status, &headers, "no").expect_err(reason);
