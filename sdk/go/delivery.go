@@ -93,8 +93,8 @@ func (oversizedResult) Error() string { return "the result is too large" }
 // Nack has the event delivered again after a delay. A delay of 0 selects the group's backoff. The reason is recorded
 // if the event is dead-lettered.
 //
-// A delay above 49 days (2^32-1 ms) fails with [ErrInvalidArgument], and leaves the delivery unsettled. A [Handler]
-// must return that error, because returning nil acks the event.
+// A delay above 49 days (2^32-1 ms) fails with [ErrInvalidArgument], and the event is retried after the group's
+// backoff, with that error as the reason.
 func (d *Delivery) Nack(delay time.Duration, reason string) error {
 	return d.nack(&weftv1.NackFrame{}, delay, reason)
 }
@@ -136,7 +136,10 @@ var errSettled = invalidArgument("the delivery is already settled; pass all outp
 
 func (d *Delivery) nack(frame *weftv1.NackFrame, delay time.Duration, reason string) error {
 	if delay > nackDelayMax {
-		return invalidArgument("the delay is %v; use at most 49 days", delay)
+		// Otherwise a handler that ignores the error would ack the event.
+		err := invalidArgument("the delay is %v; use at most 49 days", delay)
+		_ = d.nack(&weftv1.NackFrame{}, 0, err.Error())
+		return err
 	}
 	frame.DelayMs = toMillis(delay)
 	frame.Reason = strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "\ufffd")

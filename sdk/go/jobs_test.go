@@ -178,6 +178,10 @@ func TestDelayIsKeptUpTo49DaysAndRejectedAbove(t *testing.T) {
 	for _, settle := range []func(*Delivery, time.Duration) error{nack, (*Delivery).Postpone} {
 		job, settled := NewFakeDelivery(Event{})
 		wantCode(t, settle(job, longest+time.Nanosecond), ErrInvalidArgument)
+		if !settled.Nacked || settled.Delay != 0 {
+			t.Errorf("got %+v", settled)
+		}
+		job, settled = NewFakeDelivery(Event{})
 		if err := settle(job, longest); err != nil || settled.Delay != longest {
 			t.Errorf("got %+v, %v", settled, err)
 		}

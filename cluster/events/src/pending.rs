@@ -57,16 +57,32 @@ struct LastError {
     sequence: u64,
     failures: u32,
     reason: String,
+    /// The failure has dead-lettered the event, so its reason outlasts the ack.
+    is_final: bool,
 }
 
 impl LastErrors {
     /// Records why an event has failed for the `failures`th time.
     pub fn record(&mut self, key: ErrorKey, failures: u32, reason: String) {
+        self.insert(key, failures, reason, false);
+    }
+
+    /// Records why an event is dead-lettered.
+    pub fn record_final(&mut self, key: ErrorKey, failures: u32, reason: String) {
+        self.insert(key, failures, reason, true);
+    }
+
+    /// Returns the failure count and the reason of a dead-lettered event.
+    pub fn get_final(&self, key: ErrorKey) -> Option<(u32, &str)> {
+        self.errors.get(&key).filter(|error| error.is_final).map(|error| (error.failures, error.reason.as_str()))
+    }
+
+    fn insert(&mut self, key: ErrorKey, failures: u32, reason: String, is_final: bool) {
         self.remove(key);
         self.sequence += 1;
         self.bytes += ENTRY_BYTES + reason.len();
         self.ages.insert(self.sequence, key);
-        self.errors.insert(key, LastError { sequence: self.sequence, failures, reason });
+        self.errors.insert(key, LastError { sequence: self.sequence, failures, reason, is_final });
         while self.bytes > LAST_ERRORS_BYTES_MAX
             && let Some((_, oldest)) = self.ages.pop_first()
         {
@@ -80,14 +96,14 @@ impl LastErrors {
         (failures > 0 && error.failures >= failures).then_some(error.reason.as_str())
     }
 
-    /// Drops the reasons of the events in these inclusive ranges.
+    /// Drops the reasons of the events in these inclusive ranges, except those of dead letters.
     pub fn forget(&mut self, group: GroupId, partition: u32, ranges: &[(u64, u64)]) {
         if self.errors.is_empty() {
             return;
         }
         for (first, last) in ranges {
             let within = self.errors.range((group, partition, *first)..=(group, partition, *last));
-            let keys: Vec<ErrorKey> = within.map(|(key, _)| *key).collect();
+            let keys: Vec<ErrorKey> = within.filter(|(_, error)| !error.is_final).map(|(key, _)| *key).collect();
             keys.into_iter().for_each(|key| self.remove(key));
         }
     }

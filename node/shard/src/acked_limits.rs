@@ -1,5 +1,5 @@
-//! Finds how far acked retention may delete. Beyond the partition's own groups, it waits for the files in the partition, and for
-//! readers whose positions other shards store.
+//! Finds how far acked retention may delete. Beyond the partition's own groups, it waits for the files in the partition, for
+//! readers whose positions other shards store, and for the time that a group keeps its results.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,6 +38,8 @@ impl ShardManager {
 #[derive(Default)]
 pub(super) struct AckedLimits {
     files: BTreeMap<PartitionId, FileHolds>,
+    /// When this leader first found each segment finished, by its end. Only for partitions with a group that keeps results.
+    finished: BTreeMap<PartitionId, BTreeMap<Offset, Millis>>,
 }
 
 impl AckedLimits {
@@ -49,6 +51,7 @@ impl AckedLimits {
         now: Millis,
     ) -> BTreeMap<PartitionId, Offset> {
         self.files.retain(|id, _| partitions.binary_search(id).is_ok());
+        self.finished.retain(|id, _| partitions.binary_search(id).is_ok());
         let unlimited = partitions.into_iter().map(|id| (id, Offset(u64::MAX))).collect();
         let limits = self.local_limits(replica, unlimited, now).await;
         if limits.is_empty() {
@@ -96,7 +99,8 @@ impl AckedLimits {
         let Some(first) = replica.segments.list(id).into_iter().find(|segment| segment.end > input.start) else {
             return Ok(None);
         };
-        let mut limit = limit.min(acked_below).min(input.needed.unwrap_or(limit));
+        let mut limit =
+            limit.min(self.limit_of_results(replica, id, acked_below, now)).min(input.needed.unwrap_or(limit));
         if limit < first.end || !replica.state().shard.is_writable(id) {
             return Ok(None);
         }
@@ -108,6 +112,29 @@ impl AckedLimits {
             limit = files.limit(limit, now);
         }
         Ok((limit >= first.end).then_some(limit))
+    }
+
+    /// Lowers `acked_below` to the jobs whose results have expired. Only a job's event has the ID by which its result is found.
+    fn limit_of_results(
+        &mut self,
+        replica: &ShardReplica,
+        id: PartitionId,
+        acked_below: Offset,
+        now: Millis,
+    ) -> Offset {
+        let keep_ms = replica.state().shard.partition(id).and_then(|partition| {
+            partition.groups().map(|(_, group)| i64::from(group.settings.keep_results_ms())).max()
+        });
+        let before = self.finished.remove(&id).unwrap_or_default();
+        let Some(keep_ms @ 1..) = keep_ms else { return acked_below };
+
+        let ends = replica.segments.list(id).into_iter().map(|segment| segment.end).filter(|end| *end <= acked_below);
+        let finished: BTreeMap<_, _> =
+            ends.map(|end| (end, before.get(&end).copied().unwrap_or(now).min(now))).collect();
+        let expired = finished.iter().take_while(|(_, at)| at.0.saturating_add(keep_ms) <= now.0);
+        let limit = expired.last().map_or(Offset(0), |(end, _)| *end);
+        self.finished.insert(id, finished);
+        limit
     }
 }
 

@@ -210,7 +210,7 @@ pub fn publish(outputs: impl IntoIterator<Item = crate::Output>) -> HandleRespon
     HandleResponse { verdict: verdict.into(), outputs, ..HandleResponse::default() }
 }
 
-/// Returns a response that nacks the event, so that it is redelivered after the delay. Zero selects the group's
+/// Returns a response that nacks the event, so that it is redelivered after the delay, at most 49 days. Zero selects the group's
 /// backoff.
 pub fn retry(after: Duration) -> HandleResponse {
     let delay_ms = u32::try_from(after.as_millis()).unwrap_or(u32::MAX);

@@ -113,7 +113,7 @@ async fn handle(client: Client, id: u64, delivery: Delivery) -> Result<(), Handl
     }
     fail_if_directed(&delivery)?;
     if let Some(delay_ms) = headers.get("postpone-ms") {
-        delivery.handle.postpone(Duration::from_millis(delay_ms.parse()?));
+        delivery.handle.postpone(Duration::from_millis(delay_ms.parse()?))?;
     }
     if headers.contains_key(weft_batch::REPLY_TO) {
         client.reply(&delivery.event, event("", delivery.event.data.clone())).await?;

@@ -46,7 +46,9 @@ fn print(job: &Job, output: &mut Output) -> Result<(), Failure> {
     }];
     match job.state() {
         JobState::Running => lines.push(format!("attempt: {}", job.attempts)),
-        JobState::Retrying => lines.push(format!("failed: {}", plural(job.attempts, "time"))),
+        JobState::Retrying | JobState::Parked if job.attempts > 0 => {
+            lines.push(format!("failed: {}", plural(job.attempts, "time")))
+        }
         _ => {}
     }
     lines.extend((job.next_attempt_ms > 0).then(|| format!("next attempt: {}", format_time(job.next_attempt_ms))));

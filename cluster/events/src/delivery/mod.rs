@@ -85,8 +85,8 @@ use crate::shard::Cursor;
 /// Maximum unused credit of one consumer, in events. Credit beyond it is discarded.
 pub const CREDIT_MAX: u64 = 1_000_000;
 
-/// Maximum delay of a nack. Longer delays are reduced to this.
-pub const NACK_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The longest delay that a nack's frame can express: 49 days.
+pub const NACK_DELAY_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 
 /// Maximum number of acked events per partition that await redelivery.
 ///

@@ -110,6 +110,15 @@ impl Group {
         }
     }
 
+    /// Stops taking acked jobs for done, because only the filter that is being replaced shows which were skipped.
+    pub(super) fn forget_ends(&mut self) {
+        let Some(ends) = &mut self.ends else { return };
+        ends.known_from = ends.known_from.max(self.cursor.acked_below());
+        for range in self.cursor.ranges() {
+            ends.insert(range, JobState::Ended);
+        }
+    }
+
     /// Gives a dead-lettered job the end of the copy that was retried in its place.
     pub(super) fn record_redrive(&mut self, origin: u64, end: JobState) {
         let Some(ends) = self.ends.as_mut().filter(|ends| ends.state(origin) == JobState::Parked) else { return };

@@ -216,7 +216,11 @@ impl Partition {
         let start = if now { self.stable_offset() } else { self.start };
         let new = || Group { cursor: cursor_at(start.0, &self.sparse.gaps), ..Group::default() };
         let group = self.groups.entry(GroupId(put.group)).or_insert_with(new);
-        group.settings = stored_group_settings(put.settings.clone(), put.ack_deadline_ms);
+        let settings = stored_group_settings(put.settings.clone(), put.ack_deadline_ms);
+        if settings.filter() != group.settings.filter() {
+            group.forget_ends();
+        }
+        group.settings = settings;
     }
 
     pub(super) fn drop_group(&mut self, group: GroupId) {

@@ -579,6 +579,7 @@ impl DispatchTask {
                     Effect::Park { partition, offset, failures, reason } => {
                         self.replica.shared.metrics.parked.inc();
                         self.parked_metric.inc();
+                        self.record_dead_letter(partition, offset, failures, &reason);
                         self.parked.push_back((partition, ParkedEvent { offset, failures, reason }));
                     }
                     Effect::Expire { partition, offset } => {

@@ -115,7 +115,7 @@ impl GroupJobs {
         let Some(offset) = job.offset else { return Ok(job) };
 
         if job.state() == JobState::Done {
-            if self.is_filtered_out(offset).await {
+            if self.may_be_filtered_out(offset).await {
                 job.set_state(JobState::Ended);
             }
             self.wait_for_results().await?;
@@ -123,6 +123,11 @@ impl GroupJobs {
         let place = (self.group, self.id.index, self.delivered_at(offset));
         let errors = self.replica.dispatchers.last_errors.lock();
         job.last_error = errors.get(place, job.attempts).unwrap_or_default().to_owned();
+        if job.state() == JobState::Parked
+            && let Some((failures, reason)) = errors.get_final(place)
+        {
+            job = Job { attempts: failures, last_error: reason.to_owned(), ..job };
+        }
         if let Some(attempts) = running
             && !has_ended(&job)
         {
@@ -138,8 +143,9 @@ impl GroupJobs {
         attempt.await.ok()?
     }
 
-    /// The shard does not record which events a filter has excluded, because that would cost a range for each.
-    async fn is_filtered_out(&self, offset: u64) -> bool {
+    /// The shard does not record which events a filter has excluded, because that would cost a range for each. So it cannot tell
+    /// once an event is deleted.
+    async fn may_be_filtered_out(&self, offset: u64) -> bool {
         let settings = self
             .replica
             .state()
@@ -150,11 +156,11 @@ impl GroupJobs {
         let Some(settings) = settings.filter(|settings| !settings.filter().is_empty()) else { return false };
         let mut events = Events::new(self.replica.clone(), self.id.topic);
         let Ok((mut next, outlines)) = events.outlines(self.id.index, offset, &Selection::of(&settings)).await else {
-            return false;
+            return true;
         };
-        outlines.iter().any(|event| {
+        !outlines.iter().any(|event| {
             next += event.gap_before + 1;
-            next == offset + 1 && event.skipped
+            next == offset + 1 && !event.skipped
         })
     }
 

@@ -223,7 +223,7 @@ impl Handle {
         first
     }
 
-    /// Nacks the event, so that it is redelivered after `delay`. Zero selects the group's backoff.
+    /// Nacks the event, so that it is redelivered after `delay`, at most 49 days. Zero selects the group's backoff.
     pub fn nack(&self, delay: Duration) {
         self.nack_because(delay, "");
     }
@@ -244,9 +244,15 @@ impl Handle {
         self.refuse(NackKind::Park { reason: reason.into() });
     }
 
-    /// Has the event redelivered after `delay`, at most a day, without using an attempt. Later events of its key wait for it.
-    pub fn postpone(&self, delay: Duration) {
-        self.refuse(NackKind::Postpone { delay_ms: u32::try_from(delay.as_millis()).unwrap_or(u32::MAX) });
+    /// Has the event redelivered after `delay`, without using an attempt. Later events of its key wait for it.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if `delay` is over 49 days. The delivery then stays unsettled.
+    pub fn postpone(&self, delay: Duration) -> Result<(), Error> {
+        let delay_ms = u32::try_from(delay.as_millis())
+            .map_err(|_| Error::invalid("the delay is too long: use at most 49 days"))?;
+        self.refuse(NackKind::Postpone { delay_ms });
+        Ok(())
     }
 
     pub(super) fn refuse(&self, verdict: NackKind) {

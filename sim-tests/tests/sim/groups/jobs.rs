@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
+use weft_proto::v1::ConfigureTopicRequest;
 use weft_sdk::{
     Ack, Client, Delivery, ErrorCode, Event, GroupSettings, JobHandle, JobState, Retention, StartAt, event,
 };
@@ -58,7 +59,7 @@ fn a_job_reports_each_of_its_states() {
         let mut next = async || timeout(ms(15_000), consumer.next()).await.expect("a delivery").expect("the group");
         let delivery = next().await;
         assert_eq!(state(&job).await?, JobState::Running);
-        delivery.handle.postpone(ms(2_000));
+        delivery.handle.postpone(ms(2_000))?;
         sleep(ms(500)).await;
         assert_eq!(state(&job).await?, JobState::Delayed);
         let delivery = next().await;
@@ -83,7 +84,8 @@ fn a_job_reports_each_of_its_states() {
         let end = delivery.offset + 1;
         for _ in 0..2 {
             delivery.handle.park("broken");
-            assert_eq!(redriven.wait(ms(15_000)).await?.state(), JobState::Parked);
+            let parked = redriven.wait(ms(15_000)).await?;
+            assert_eq!((parked.state(), &*parked.last_error), (JobState::Parked, "broken"));
             sleep(ms(2_000)).await;
             client.topics().truncate(TOPIC, Some(0), StartAt::Offset(end)).await?;
             client.groups().parked(TOPIC, GROUP, "").await?.retry().await?;
@@ -94,6 +96,8 @@ fn a_job_reports_each_of_its_states() {
         let done = redriven.wait(ms(15_000)).await?;
         assert_eq!((done.state(), done.result), (JobState::Done, Some("1 page".into())));
 
+        assert_eq!(state(&filtered).await?, JobState::Ended, "its event is deleted");
+
         let failing = enqueue(&client, pdf("failing")).await?;
         let delivery = next().await;
         delivery.handle.park("broken");
@@ -103,11 +107,45 @@ fn a_job_reports_each_of_its_states() {
         assert_eq!([state(&failing).await?, state(&running).await?], [JobState::Done, JobState::Cancelled]);
 
         let now_ms = turmoil::since_epoch().unwrap_or_default().as_millis() as i64;
+        let postponed = enqueue(&client, pdf("postponed")).await?;
+        next().await.handle.postpone(72 * HOUR)?;
+        sleep(ms(500)).await;
+        assert!(postponed.describe().await?.next_attempt_ms > now_ms + 71 * 3_600_000);
+
         let delayed = enqueue(&client, Event { deliver_at_ms: now_ms + 3_600_000, ..pdf("delayed") }).await?;
         assert_eq!(state(&client.groups().job_with_id(TOPIC, GROUP, "", "delayed")).await?, JobState::Delayed);
         assert_eq!(delayed.cancel().await?.state(), JobState::Cancelled);
+        let skipped = enqueue(&client, Event { r#type: "csv".into(), ..pdf("skipped") }).await?;
+        assert_eq!(skipped.wait(ms(15_000)).await?.state(), JobState::Ended);
+        let unfiltered = GroupSettings { filter: Some(String::new()), ..GroupSettings::default() };
+        client.groups().configure(TOPIC, GROUP, unfiltered).await?;
+        sleep(ms(1_000)).await;
+        assert_eq!([state(&skipped).await?, state(&job).await?], [JobState::Ended, JobState::Done]);
         let unknown = client.groups().job_with_id(TOPIC, GROUP, "", "never").describe().await;
         assert_eq!(unknown.expect_err("no such event").code(), ErrorCode::NotFound);
+        Ok(())
+    });
+}
+
+#[test]
+fn acked_retention_keeps_a_job_as_long_as_its_result() {
+    run_scenario(plan(8906, ms(120_000), Vec::new()), |shared| async move {
+        let client = connect(&shared).await;
+        create_topic(&client, TOPIC, 1, Retention { acked: Some(true), ..Retention::default() }).await;
+        let settings = GroupSettings { keep_results_ms: Some(40_000), ..GroupSettings::default() };
+        client.groups().create(TOPIC, GROUP, StartAt::Earliest, settings).await?;
+        let without_ids = ConfigureTopicRequest { name: TOPIC.into(), dedup_window_ms: Some(0), ..Default::default() };
+        client.topics().change(without_ids).await?;
+        shared.phase.send_replace(Phase::Storm);
+
+        enqueue(&client, Event { id: "first".into(), ..event("", "page") }).await?;
+        let mut consumer = client.subscriber(TOPIC).group(GROUP).await?;
+        consumer.next().await?.handle.ack_with("3 pages")?;
+        sleep(ms(35_000)).await;
+        let job = client.groups().job_with_id(TOPIC, GROUP, "", "first");
+        assert_eq!(job.describe().await?.result, Some("3 pages".into()));
+        sleep(ms(25_000)).await;
+        assert_eq!(job.describe().await.expect_err("its event is deleted").code(), ErrorCode::NotFound);
         Ok(())
     });
 }

@@ -187,7 +187,8 @@ impl TopicAdmin {
         group: &GroupRecord,
         mut job: Job,
     ) -> Result<Job, Error> {
-        if job.state() != JobState::Done || group.settings.as_ref().is_none_or(|it| it.keep_results_ms() == 0) {
+        let may_be_done = matches!(job.state(), JobState::Done | JobState::Ended);
+        if !may_be_done || group.settings.as_ref().is_none_or(|it| it.keep_results_ms() == 0) {
             return Ok(job);
         }
         let name = results_topic(&topic.name, &group.name);
@@ -202,6 +203,10 @@ impl TopicAdmin {
                 let query = KeyQuery { topic: results.id, partition: key_partition(results, &key), key };
                 job.result = self.owners.get_key(query).await?.latest.and_then(|it| it.event).map(|event| event.data);
             }
+        }
+        // The result proves what the shard may have forgotten.
+        if job.result.is_some() {
+            job.set_state(JobState::Done);
         }
         Ok(job)
     }

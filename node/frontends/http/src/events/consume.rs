@@ -236,8 +236,8 @@ pub(super) struct Nack {
     #[serde(deserialize_with = "bounded_tokens")]
     pub(super) tokens: Vec<String>,
     /// The minimum delay before redelivery. Defaults to the group's backoff.
-    #[serde(default, with = "humantime_serde")]
-    delay: Option<Duration>,
+    #[serde(default, rename = "delay", deserialize_with = "delay_ms")]
+    delay_ms: u32,
     #[serde(default)]
     reason: String,
     /// Dead-letters the events instead of redelivering them.
@@ -248,10 +248,16 @@ pub(super) struct Nack {
     postpone: bool,
 }
 
+fn delay_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    let delay: Option<Duration> = humantime_serde::deserialize(deserializer)?;
+    u32::try_from(delay.unwrap_or_default().as_millis())
+        .map_err(|_| serde::de::Error::custom("delay is too long: use at most 49 days"))
+}
+
 impl Nack {
     /// Builds the nack frame for `ranges`.
     pub(super) fn frame(&self, ranges: Vec<OffsetRange>) -> NackFrame {
-        let delay_ms = self.delay.map_or(0, |delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX));
+        let delay_ms = self.delay_ms;
         let reason = self.reason[..self.reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
         NackFrame { ranges, delay_ms, reason, park: self.park, postpone: self.postpone, ..NackFrame::default() }
     }
@@ -351,6 +357,14 @@ pub(super) fn bounded_tokens<'de, D: Deserializer<'de>>(deserializer: D) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_delay_of_a_nack_is_kept_or_rejected() {
+        let parse = |delay: &str| serde_json::from_str::<Nack>(&format!(r#"{{"tokens": [], "delay": {delay}}}"#));
+        assert_eq!(parse("null").map(|nack| nack.delay_ms).ok(), Some(0));
+        assert_eq!(parse(r#""3d""#).map(|nack| nack.delay_ms).ok(), Some(259_200_000));
+        assert!(parse(r#""50d""#).is_err_and(|error| error.to_string().contains("at most 49 days")));
+    }
 
     #[test]
     fn excess_tokens_are_rejected_without_being_held() {

@@ -74,11 +74,8 @@ impl DispatchTask {
         let Some(results) = registry.topic(&topic.namespace, &results_topic(&topic.name, &group.name)) else { return };
         let now = self.replica.shared.host.wall();
         for range in acked {
-            let id = PartitionId { topic: self.topic, index: range.partition };
             for offset in range.first..=range.last {
-                let origin =
-                    self.replica.state().shard.redrives().get(id, self.group, offset).map(|it| it.origin_offset);
-                let offset = origin.unwrap_or(offset);
+                let offset = self.job_offset(range.partition, offset);
                 let event = result_event(result_key(&topic.name, range.partition, offset), result.clone(), keep_ms);
                 if prost::Message::encoded_len(&event) > results.event_bytes_max as usize {
                     self.replica.shared.metrics.results_left_out.inc();
@@ -89,6 +86,18 @@ impl DispatchTask {
                 self.round.outputs.add_result(range.partition, output, now);
             }
         }
+    }
+
+    /// Keeps the reason of a dead letter for those who ask for its job.
+    pub(super) fn record_dead_letter(&self, partition: u32, offset: u64, failures: u32, reason: &str) {
+        let key = (self.group, partition, self.job_offset(partition, offset));
+        self.replica.dispatchers.last_errors.lock().record_final(key, failures, reason.to_owned());
+    }
+
+    /// Returns the offset by which a job is known, which differs from its delivery's while a copy is redriven.
+    fn job_offset(&self, partition: u32, offset: u64) -> u64 {
+        let id = PartitionId { topic: self.topic, index: partition };
+        self.replica.state().shard.redrives().get(id, self.group, offset).map_or(offset, |copy| copy.origin_offset)
     }
 
     fn keep_results_ms(&self) -> u32 {
