@@ -1,7 +1,6 @@
 //! Ends a switch by reading the standby back, and comparing it with the last cut of the stopped source.
 //!
-//! The standby may have more: its own topics and definitions. Handlers are omitted, because the promotion reports those that it
-//! cannot bind.
+//! The standby may have more: its own topics and definitions.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +49,7 @@ pub struct ComparedCounts {
     pub end_offsets: usize,
     /// The positions of Weft's and Kafka's groups, one for each partition.
     pub group_positions: usize,
-    /// Topics, schemas, groups, schedules, roles, grants, services and quotas.
+    /// Topics, schemas, groups, handlers, schedules, roles, grants, services and quotas.
     pub definitions: usize,
     /// The values among those that differ.
     pub differences: usize,
@@ -160,6 +159,9 @@ impl Inventory {
                 // A group can have passed aborted records at the end.
                 let position = acked_below.get(&index).map_or(0, |acked_below| *end.min(acked_below));
                 self.group_positions.insert(format!("the position of {subject} in partition {index}"), position);
+            }
+            if let Some(handler) = &group.handler {
+                self.add_definition(format!("the handler of {subject}"), &handler["method"]);
             }
             self.add_definition(subject, &group.settings);
         }

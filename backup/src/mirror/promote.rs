@@ -37,7 +37,8 @@ const ATTEMPTS_MAX: usize = 3;
 pub struct PromoteOptions {
     /// Keeps the events that were copied after the last cut. Groups then repeat the work that produced some of them.
     pub keep_later_events: bool,
-    /// Finishes even if the standby rejects some definitions, or another cluster has taken over from the source.
+    /// Finishes even if the standby rejects some definitions, another cluster has taken over from the source, or a rehearsal has
+    /// ended the mirror.
     pub force: bool,
     /// Promotes the newest cut even if it is partial. The topics that it lacks keep all copied events, and their older groups.
     pub partial: bool,
@@ -62,7 +63,8 @@ pub struct PromoteReport {
     pub counts: Option<PromotedCounts>,
     /// The state of [`PromoteOptions::fence`].
     pub fence: MirrorFence,
-    /// The groups and schedules that [`PromoteOptions::paused`] has kept from running.
+    /// The groups and schedules that [`PromoteOptions::paused`] has kept from running, or all paused ones if an earlier attempt has
+    /// completed the promotion.
     pub paused: Vec<PausedWork>,
     /// The clients that the source of a switch sends to the standby.
     pub redirected: RedirectedClients,
@@ -113,13 +115,29 @@ pub async fn promote(target: &Client, name: &str, options: PromoteOptions) -> Re
         )));
     }
     let is_weft = status.source.starts_with(IDENTITY_PREFIX);
-    // An interrupted switch has sealed its source, and a fence would keep that from becoming a standby.
-    let is_sealed = (status.phase(), status.promotion()) == (MirrorPhase::Promoting, MirrorPromotion::Planned);
+    // A switch has sealed its source, and a fence would keep that from becoming a standby.
+    let is_sealed = status.phase() >= MirrorPhase::Promoting && status.promotion() == MirrorPromotion::Planned;
     let fence = options.fence && is_weft && !is_sealed;
+    if options.paused && !options.fence && (is_sealed || status.fence() != MirrorFence::Unspecified) {
+        return Err(Error::Refused(format!(
+            "mirror {name} has begun to take over from its source, so this is no rehearsal; complete that with --takeover, or \
+             run `weft mirror delete`, which also removes a pending fence"
+        )));
+    }
+    let was_rehearsed = status.phase() == MirrorPhase::Promoted && status.fence() == MirrorFence::Unspecified;
+    if fence && was_rehearsed && !options.force {
+        return Err(Error::Refused(format!(
+            "mirror {name} was promoted for a rehearsal, so this cluster lacks the source's later events; take over with a \
+             current standby, or pass --force"
+        )));
+    }
 
     let mut report = Box::pin(complete(&mirror, promotion, PromoteOptions { fence, ..options }, false)).await?;
     if options.fence && !is_weft {
         report.warnings.push("nothing was fenced, because the source is Kafka; revoke write access there".into());
+    }
+    if report.counts.is_none() {
+        report.paused = pause::find(target).await?;
     }
     rejoin::release_writes(&mirror).await?;
     Ok(report)

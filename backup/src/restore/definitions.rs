@@ -6,7 +6,7 @@ use weft_proto::v1;
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, Error as Refusal, ErrorCode, GroupSettings, StartAt};
 
-use super::plan::{Method, TopicRestore};
+use super::plan::TopicRestore;
 use super::positions::Positions;
 use super::retry_unknown_outcome;
 use super::services::set_service;
@@ -78,14 +78,7 @@ pub(super) async fn settings(target: &TopicRestore, has_all_groups: bool) -> Res
         restored: true,
         ..settings
     };
-    // Restored settings also make the topic writable.
-    let changed = topics.change(change).await;
-    if changed.is_err() && target.method == Method::Exact {
-        topics
-            .change(v1::ConfigureTopicRequest { name: target.name.clone(), restored: true, ..Default::default() })
-            .await?;
-    }
-    refused.extend(refusal(format!("settings of topic {name}"), changed));
+    refused.extend(refusal(format!("settings of topic {name}"), topics.change(change).await));
     Ok(refused)
 }
 

@@ -30,8 +30,12 @@ use crate::store::paths;
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTINGS_PAUSE: Duration = Duration::from_millis(100);
 
-/// Checks that a topic's events are from an earlier attempt, and that no other client has published since.
-pub(super) async fn check_resumable(target: &TopicRestore, described: &TopicDescription) -> Result<(), Error> {
+/// Checks that a topic's events are from an earlier attempt. If that has finished, no other client may have published since.
+pub(super) async fn check_resumable(
+    target: &TopicRestore,
+    described: &TopicDescription,
+    is_unfinished: bool,
+) -> Result<(), Error> {
     for (held, saved) in described.partitions.iter().zip(&target.source.partitions) {
         if held.end_offset() == 0 {
             continue;
@@ -47,7 +51,7 @@ pub(super) async fn check_resumable(target: &TopicRestore, described: &TopicDesc
         // The last steps of a restore start delayed events and schedules, which publish on their own.
         let schedules_move = !target.settings.earlier_partitions.is_empty();
         let has_schedule = target.source.ticks.values().any(|it| it.partition == held.partition || schedules_move);
-        let publishes = progress.delayed > 0 || has_schedule;
+        let publishes = is_unfinished || progress.delayed > 0 || has_schedule;
         if held.end_offset() > progress.end_offset && !(publishes && progress.end_offset >= saved.end) {
             return Err(target.foreign_events(held.partition));
         }

@@ -188,6 +188,9 @@ pub async fn restore(
         restored.refused.extend(definitions::cluster(client, cluster).await?);
     }
     restored.paused = pause::in_cluster(client, &plan.paused).await?;
+    if !republishes {
+        topics::release(client, &plan.targets).await?;
+    }
     Ok(restored)
 }
 

@@ -1,5 +1,7 @@
 //! Keeps a restored or promoted cluster from calling services on its own, with the pauses of groups and schedules.
 
+use std::collections::BTreeSet;
+
 use weft_common::call_topics::QUEUE_PREFIX;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, GroupSettings};
@@ -10,6 +12,7 @@ use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::format::manifest::Topic;
 use crate::format::message::write;
+use crate::source::definitions::ALL;
 
 /// A group or a schedule that was running in the original cluster, and is paused in the new one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +55,25 @@ pub(crate) fn in_definitions<'a>(topics: impl IntoIterator<Item = &'a mut Topic>
                 paused.push(PausedWork::Schedule { namespace: topic.namespace.clone(), name: schedule.name.clone() });
                 *saved = write(&v1::Schedule { paused: true, ..schedule });
             }
+        }
+    }
+    Ok(paused)
+}
+
+/// Returns the handlers, call queues and schedules that are paused in a cluster.
+pub(crate) async fn find(client: &Client) -> Result<Vec<PausedWork>, Error> {
+    let topics = client.in_namespace(ALL).topics().list().await?;
+    let mut paused = Vec::new();
+    for namespace in BTreeSet::from_iter(topics.into_iter().map(|topic| topic.namespace)) {
+        let client = client.in_namespace(&namespace);
+        for group in client.groups().list(None).await? {
+            let runs_itself = group.topic.starts_with(QUEUE_PREFIX) || !group.handler.is_empty();
+            if runs_itself && group.settings.is_some_and(|settings| settings.paused()) {
+                paused.push(PausedWork::Group { namespace: namespace.clone(), topic: group.topic, group: group.name });
+            }
+        }
+        for schedule in client.schedules().list().await?.into_iter().filter(|schedule| schedule.paused) {
+            paused.push(PausedWork::Schedule { namespace: namespace.clone(), name: schedule.name });
         }
     }
     Ok(paused)

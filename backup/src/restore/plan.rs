@@ -42,7 +42,8 @@ impl TopicRestore {
     pub(super) fn foreign_events(&self, partition: u32) -> Error {
         Error::Refused(format!(
             "topic {} holds events that are not from this backup (partition {partition}): restore under another name \
-             with --as or --prefix, after them with --append, or skip the topic with --exclude",
+             with --as or --prefix, after them with --append, or skip the topic with --exclude. To finish an interrupted \
+             restore, pass its backup with --backup",
             self.full_name()
         ))
     }

@@ -84,9 +84,15 @@ impl RestorePlan {
         if cluster.is_some() && !options.allows_own_topics {
             check_unused(client, &status, &head.cluster, &targets).await?;
         }
+        let restoring = if method == Method::Exact { super::topics::restoring(client).await? } else { BTreeSet::new() };
+        let later_events = match options.append {
+            true => LaterEvents::Any,
+            false if targets.iter().any(|target| restoring.contains(&target.full_name())) => LaterEvents::AfterBackup,
+            false => LaterEvents::None,
+        };
         let checks = targets.iter().map(|target| {
             let may_exist = present.as_ref().is_none_or(|present| present.contains(&target.full_name()));
-            check_target(target, location, &identity, options.append, may_exist)
+            check_target(target, location, &identity, later_events, may_exist)
         });
         let existing = try_all(checks).await?;
         let mut new = BTreeMap::<String, usize>::new();
@@ -192,12 +198,22 @@ async fn check_unused(
     )))
 }
 
+/// The events that an existing topic may have besides those of the backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LaterEvents {
+    None,
+    /// The restore was interrupted, and keys may have expired since.
+    AfterBackup,
+    /// The restore appends.
+    Any,
+}
+
 /// Checks that a topic can be restored. Returns whether it exists already.
 async fn check_target(
     target: &TopicRestore,
     location: &BackupLocation,
     identity: &str,
-    append: bool,
+    later_events: LaterEvents,
     may_exist: bool,
 ) -> Result<bool, Error> {
     check_objects_exist(target, location).await?;
@@ -205,7 +221,7 @@ async fn check_target(
         return Ok(false);
     }
     match describe_fully(&target.client, &target.name).await {
-        Ok(described) => check_existing_topic(target, &described, identity, append).await.map(|()| true),
+        Ok(described) => check_existing_topic(target, &described, identity, later_events).await.map(|()| true),
         Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => Ok(false),
         Err(error) => Err(error),
     }
@@ -238,8 +254,9 @@ async fn check_existing_topic(
     target: &TopicRestore,
     described: &TopicDescription,
     identity: &str,
-    append: bool,
+    later_events: LaterEvents,
 ) -> Result<(), Error> {
+    let append = later_events == LaterEvents::Any;
     let name = target.full_name();
     let partitions = target.source.partitions.len();
     if described.partitions.len() != partitions {
@@ -279,7 +296,7 @@ async fn check_existing_topic(
         return Ok(());
     }
     if target.method == Method::Exact {
-        return exact::check_resumable(target, described).await;
+        return exact::check_resumable(target, described, later_events == LaterEvents::AfterBackup).await;
     }
     let producer = events::producer(target, identity).await?;
     events::stored(target, described, producer.id(), append).await.map(drop)

@@ -1,13 +1,15 @@
 //! Creates the topics whose events keep their offsets, with their IDs and their histories of Kafka offsets.
 
+use std::collections::BTreeSet;
+
 use prost::Message;
-use weft_proto::v1::{RestoreHistoriesRequest, RestoreTopicRequest, RestoredTopic};
+use weft_proto::v1::{ConfigureTopicRequest, RestoreHistoriesRequest, RestoreTopicRequest, RestoredTopic};
 use weft_sdk::{Client, ErrorCode};
 
 use super::plan::{Method, TopicRestore};
 use super::retry_unknown_outcome;
 use crate::api;
-use crate::concurrent::try_all;
+use crate::concurrent::{commit_all, try_all};
 use crate::error::Error;
 use crate::format::manifest::Partition;
 use crate::format::message::read;
@@ -44,6 +46,28 @@ pub(super) async fn create(client: &Client, targets: &[TopicRestore]) -> Result<
         }
     }
     Ok(try_all(without_histories.into_iter().map(restore_histories)).await?.into_iter().flatten().collect())
+}
+
+/// Makes the restored topics writable. Until then, the cluster reports the restore as unfinished, and it can be resumed.
+pub(super) async fn release(client: &Client, targets: &[TopicRestore]) -> Result<(), Error> {
+    let restoring = restoring(client).await?;
+    let release = async |target: &TopicRestore| {
+        let name = target.name.clone();
+        let request = ConfigureTopicRequest { name, restored: true, ends_restore: true, ..Default::default() };
+        let topics = target.client.topics();
+        Ok(retry_unknown_outcome(|| topics.change(request.clone())).await.map(drop)?)
+    };
+    commit_all(targets.iter().filter(|target| restoring.contains(&target.full_name())).map(&release)).await.map(drop)
+}
+
+/// Returns `NAMESPACE/NAME` of the topics that a restore has created and not released.
+pub(super) async fn restoring(client: &Client) -> Result<BTreeSet<String>, Error> {
+    let topics = client.in_namespace("*").topics().list().await?;
+    Ok(topics
+        .iter()
+        .filter(|topic| topic.restoring)
+        .map(|topic| format!("{}/{}", topic.namespace, topic.name))
+        .collect())
 }
 
 /// Returns the requests for the first of `targets`, at least one.

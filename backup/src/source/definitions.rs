@@ -21,7 +21,7 @@ use crate::source::partition_cut::PartitionCut;
 use crate::source::reader::{OWNERS_PAUSE, OWNERS_TIMEOUT, describe_fully};
 
 /// The wildcard that selects all namespaces.
-const ALL: &str = "*";
+pub(crate) const ALL: &str = "*";
 
 /// A topic's definitions and the current state of its partitions.
 #[derive(Clone)]
@@ -78,6 +78,11 @@ pub(crate) async fn topics(
             .cloned()
             .collect();
         namespaces.extend(NamespaceResources::of_topics(client, &created).await?);
+    }
+
+    for topic in found.extract_if(.., |topic| topic.restoring) {
+        warnings
+            .push(format!("topic {}/{} is omitted, because its restore has not finished", topic.namespace, topic.name));
     }
 
     let snapshot = async |topic: &Topic| {

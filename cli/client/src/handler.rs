@@ -91,15 +91,9 @@ fn list(handlers: &[Handler], groups: &[Group], output: &mut Output) -> Result<(
     }
     let row = |handler: &Handler| {
         let Handler { topic, group, service, method, problem, .. } = handler.clone();
-        let owner = groups.iter().find(|it| it.topic == topic && it.name == group).map(|it| it.owner.clone());
-        vec![
-            topic,
-            group,
-            handler_name(&service, &method),
-            state(handler).to_owned(),
-            owner.unwrap_or_default(),
-            problem,
-        ]
+        let known = groups.iter().find(|it| it.topic == topic && it.name == group).cloned().unwrap_or_default();
+        let state = if known.settings.is_some_and(|settings| settings.paused()) { "paused" } else { state(handler) };
+        vec![topic, group, handler_name(&service, &method), state.to_owned(), known.owner, problem]
     };
     output.table(&["topic", "group", "handler", "state", "group owner", "problem"], handlers.iter().map(row).collect())
 }

@@ -47,7 +47,12 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Promote { name, keep_later_events, partial, purpose, force } => {
             let paused = purpose.starts_paused()?;
             let options = PromoteOptions { keep_later_events, force, partial, fence: purpose.takeover, paused };
-            promoted(&name, &mirror::promote(&target.connect().await?, &name, options).await?, output)
+            promoted(
+                &name,
+                &mirror::promote(&target.connect().await?, &name, options).await?,
+                !purpose.takeover,
+                output,
+            )
         }
         Command::Acls { source } => kafka::show_acls(source, &target.namespace, output).await,
         Command::Delete { name, with_topics } => {
@@ -124,7 +129,7 @@ async fn perform(
             let options = MirrorOptions { drain, ..options };
             let client = target.connect().await?;
             let report = until_signals(&options, Box::pin(mirror::switch(&client, &mut source, &options))).await?;
-            promoted(&options.name, &report, output)
+            promoted(&options.name, &report, false, output)
         }
         SourceAction::Cancel { source_only } => {
             match source_only {
@@ -136,6 +141,7 @@ async fn perform(
                     "the source does not redirect its clients, but is itself a standby; `weft mirror promote --takeover` there \
                      makes its topics writable"
                 }
+                _ if source_only => "the source accepts writes",
                 _ => "the switch is cancelled, and the source accepts writes",
             };
             output.print_result(&json!({"cancelled": options.name}), result)
@@ -161,7 +167,7 @@ async fn until_signals<T>(
     }
 }
 
-fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(), Failure> {
+fn promoted(name: &str, report: &PromoteReport, is_rehearsal: bool, output: &mut Output) -> Result<(), Failure> {
     let cut =
         report.cut_ms.map_or_else(|| "without a cut".to_owned(), |ms| format!("at the cut of {}", format_time(ms)));
     let (kind, result) = match report.promotion {
@@ -212,6 +218,7 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
         RedirectedClients::Weft | RedirectedClients::AllButKafka => {
             "SDKs and agents follow; point the cluster's name here"
         }
+        RedirectedClients::None if is_rehearsal => "the source stays in service",
         RedirectedClients::None => "connect applications to this cluster",
     };
     lines.push(format!("promoted mirror {name} {result}; {advice}"));
@@ -221,5 +228,10 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
         "paused": crate::backup::paused_json(&report.paused), "redirected": report.redirected != RedirectedClients::None,
         "counts": counts, "compared": compared,
     });
-    output.print_result_lines(&object, &lines)
+    output.print_result_lines(&object, &lines)?;
+    if report.compared.is_some_and(|compared| compared.differences > 0) {
+        output.flush()?;
+        return Err(Failure::incomplete("the standby has taken over, but differs from the source; see the warnings"));
+    }
+    Ok(())
 }

@@ -239,6 +239,9 @@ fn topic_json(topic: &Topic) -> Value {
     if topic.partitioner() == Partitioner::Murmur2 {
         json["partitioner"] = "murmur2".into();
     }
+    if topic.restoring {
+        json["restoring"] = json!(true);
+    }
     if !topic.mirror.is_empty() {
         json["mirror"] = json!(topic.mirror);
     }

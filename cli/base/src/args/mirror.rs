@@ -72,7 +72,7 @@ pub enum Mirror {
         partial: bool,
         #[command(flatten)]
         purpose: RecoveryPurpose,
-        /// Finish even if some definitions cannot be restored, or another cluster has taken over from the source.
+        /// Finish even if some definitions cannot be restored, another cluster has taken over, or this one was rehearsed.
         #[arg(long)]
         force: bool,
     },

@@ -136,7 +136,7 @@ fn unattended_groups(described: &TopicDescription) -> Vec<Finding> {
                 verdict: Verdict::Warn,
                 message: format!("group {name} of topic {topic} has no consumer, and a lag of {lag}"),
                 remedy: format!(
-                    "start its consumers, or run `weft group delete {topic} {name} --namespace {namespace}`"
+                    "start its consumers or bind its handler, or run `weft group delete {topic} {name} --namespace {namespace}`"
                 ),
             });
         }

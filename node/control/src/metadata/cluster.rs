@@ -176,6 +176,12 @@ impl ClusterAdmin {
                 false => status.problems.push(stall),
             }
         }
+        if let Some(topic) = view.registry.topics_all().find(|topic| topic.is_restoring) {
+            status.warnings.push(format!(
+                "the restore of topic {}/{} has not finished; if it was interrupted, repeat `weft backup restore`",
+                topic.namespace, topic.name
+            ));
+        }
         weft_cluster_control::mirrors::complete(&mut status, self.backend.now());
         status.healthy = status.problems.is_empty();
         status

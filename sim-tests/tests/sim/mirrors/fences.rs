@@ -2,7 +2,8 @@
 
 use tokio::time::{sleep, timeout};
 use weft_backup::mirror::{self, PromoteOptions};
-use weft_proto::v1::{MirrorFence, WriteMode};
+use weft_proto::v1::schedule::When;
+use weft_proto::v1::{MirrorFence, Schedule, WriteMode};
 use weft_sdk::{Ack, GroupSettings, StartAt};
 use weft_sim::plan::Fault;
 use weft_sim::workload::queries::eventually;
@@ -33,6 +34,8 @@ fn a_source_that_returns_stops_writes_and_deliveries() {
         sites.inject(Fault::PowerLoss { nodes: vec![0], away: ms(20_000) });
         sleep(ms(1_000)).await;
         assert_eq!(sites.promote_with(fence()).await?.fence, MirrorFence::Pending);
+        let rehearsal = PromoteOptions { paused: true, ..PromoteOptions::default() };
+        assert!(sites.promote_with(rehearsal).await.is_err_and(|error| error.to_string().contains("no rehearsal")));
         standby.publish("orders", "own").await?;
         sleep(ms(15_000)).await;
         assert_pending(&sites).await?;
@@ -51,17 +54,34 @@ fn a_source_that_returns_stops_writes_and_deliveries() {
 }
 
 #[test]
-fn a_plain_promotion_leaves_the_source_alone_until_a_fence_is_added() {
+fn a_takeover_after_a_switch_leaves_no_fence_pending() {
+    run(2114, 1, |sites| async move {
+        sites.source.client.topics().create("orders", 1).await?;
+        sites.switch().await?;
+        assert_eq!(sites.promote_with(fence()).await?.fence, MirrorFence::Unspecified);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_rehearsal_leaves_the_source_alone_until_a_takeover_is_forced() {
     run(2112, 1, |sites| async move {
         let source = &sites.source;
         source.client.topics().create("orders", 1).await?;
+        let when = Some(When::EveryMs(3_600_000));
+        let event = Some(weft_sdk::event("", "tick"));
+        let hourly = Schedule { name: "hourly".into(), topic: "orders".into(), when, event, ..Schedule::default() };
+        source.client.schedules().create(hourly).await?;
         let process = sites.follow();
         sites.caught_up().await;
-        sites.promote(false).await?;
+        let rehearsal = sites.promote_with(PromoteOptions { paused: true, ..PromoteOptions::default() }).await?;
         process.await??;
         source.publish("orders", "later").await?;
 
-        sites.promote_with(fence()).await?;
+        let error = sites.promote_with(fence()).await.expect_err("the source has a later event");
+        assert!(error.to_string().contains("for a rehearsal"), "{error}");
+        let takeover = sites.promote_with(PromoteOptions { force: true, ..fence() }).await?;
+        assert_eq!((takeover.paused.len(), &takeover.paused), (1, &rehearsal.paused));
         assert_pending(&sites).await?;
         sites.follow().await??;
         assert_eq!(source.client.cluster().status().await?.write_mode(), WriteMode::Sealed);

@@ -16,7 +16,8 @@ fn a_switch_binds_only_the_handlers_without_secrets() {
         handlers.bind(TOPIC, "plain", "http:shop/plain", Binding::default()).await?;
         handlers.bind_signed(TOPIC, "signed", "http:shop/signed", Binding::default(), vec![SECRET.to_owned()]).await?;
         sites.copy().await;
-        sites.switch().await?;
+        let report = Box::pin(mirror::switch(&standby.client, &mut sites.weft_source(), &options())).await?;
+        assert_eq!(report.compared.map(|compared| compared.differences), Some(1), "{report:?}");
 
         let bound = standby.client.handlers().list(None).await?;
         let bound: Vec<_> = bound.iter().map(|handler| (handler.group.as_str(), handler.method.as_str())).collect();

@@ -10,7 +10,7 @@ use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::pipeline::failovers;
 use super::read_all;
-use crate::backups::{back_up_for, restore, tear};
+use crate::backups::{back_up, back_up_for, restore, tear};
 use crate::dead_letters::{connect, eventually};
 use crate::scenarios::{ms, run_scenario, seeds};
 
@@ -71,7 +71,7 @@ pub(crate) async fn start_pipeline(shared: &WorkloadContext, client: &Client) ->
     Ok(workers)
 }
 
-/// Checks each backup. If `torn_topic` is set, that topic comes from the last backup instead.
+/// Checks each backup. If `torn_topic` is set, that topic comes from a backup that follows them all instead.
 async fn run(shared: WorkloadContext, torn_topic: Option<&str>) -> turmoil::Result<Violations> {
     let client = connect(&shared).await;
     let workers = start_pipeline(&shared, &client).await?;
@@ -81,12 +81,13 @@ async fn run(shared: WorkloadContext, torn_topic: Option<&str>) -> turmoil::Resu
     drop(workers);
 
     let client = connect(&shared).await;
+    let later = eventually("a later backup", async || back_up(&client, &location).await.ok()).await.head.id;
     let mut violations = Violations::default();
     let mut acks = 0;
     for (number, id) in backups.iter().enumerate() {
         let restored = restore(&client, &location, id, number).await;
         if let Some(topic) = torn_topic {
-            tear(&restored, &location, &backups[backups.len() - 1], topic).await;
+            tear(&restored, &location, &later, topic).await;
         }
         for stage in 0..2 {
             acks += check(&restored, stage, &mut violations).await?;

@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
+use tokio::time::sleep;
 use weft_backup::{BackupLocation, BackupOptions, RestoreOptions};
+use weft_proto::v1::{Event, Permission, Retention, Role};
+use weft_sim::workload::queries::create_topic;
 
 use super::restore;
 use crate::backups::back_up;
 use crate::mirrors::run;
+use crate::scenarios::ms;
 
 #[test]
 fn a_restore_does_not_change_a_cluster_that_is_in_use() {
@@ -53,6 +57,63 @@ fn the_default_backup_is_a_full_one_and_not_of_a_standby() {
         let error = restore(source, &location, &copy).await.expect_err("it lacks the groups");
         assert!(error.to_string().contains("is of a standby"), "{error}");
         assert!(weft_backup::loss_warnings(&location, &incomplete).await?.concat().contains("is of a standby"));
+        Ok(())
+    });
+}
+
+#[test]
+fn an_interrupted_restore_is_reported_and_not_backed_up() {
+    run(2105, 1, |sites| async move {
+        let (source, target) = (&sites.source, &sites.standby.client);
+        let location = BackupLocation::in_memory();
+        source.client.topics().create("orders", 1).await?;
+        source.send("orders", weft_sdk::event("large", vec![7; 900_000])).await?;
+        back_up(&source.client, &location).await?;
+
+        let options = RestoreOptions::default();
+        let is_created = async { while target.topics().list().await.expect("the topics").is_empty() {} };
+        tokio::select! {
+            _ = restore(target, &location, &options) => panic!("the restore was not interrupted"),
+            () = is_created => {}
+        }
+        assert!(target.cluster().status().await?.warnings.concat().contains("default/orders has not finished"));
+        let (elsewhere, all) = (BackupLocation::in_memory(), BackupOptions::default());
+        let report =
+            Box::pin(weft_backup::create(target, &elsewhere, &all, Arc::new(|_| ()), Arc::new(|_| ()))).await?;
+        assert!(report.is_incomplete && report.warnings.concat().contains("default/orders is omitted"), "{report:?}");
+
+        assert_eq!(restore(target, &location, &options).await?.events, 1);
+        assert!(!target.cluster().status().await?.warnings.concat().contains("has not finished"));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_restore_resumes_after_a_key_has_expired_in_its_last_phase() {
+    run(2106, 1, |sites| async move {
+        let (source, target) = (&sites.source, &sites.standby.client);
+        let location = BackupLocation::in_memory();
+        create_topic(&source.client, "leases", 1, Retention { compacted: Some(true), ..Retention::default() }).await;
+        source.send("leases", Event { ttl_s: 5, ..weft_sdk::event("job", "held") }).await?;
+        for number in 0..20 {
+            let allows = vec![Permission::Publish.into()];
+            source.client.access().set_role(Role { name: format!("app-{number}"), allows, ..Role::default() }).await?;
+        }
+        back_up(&source.client, &location).await?;
+
+        let options = RestoreOptions::default();
+        let roles = async || target.access().roles().await.expect("the roles").len();
+        let built_in = roles().await;
+        tokio::select! {
+            _ = restore(target, &location, &options) => panic!("the restore was not interrupted"),
+            () = async { while roles().await == built_in {} } => {}
+        }
+        sleep(ms(8_000)).await;
+        assert_eq!(target.key_value("leases").get("job").await?.map(drop), None);
+        assert!(target.topics().list().await?[0].restoring);
+
+        restore(target, &location, &options).await?;
+        assert_eq!((roles().await, target.topics().list().await?[0].restoring), (built_in + 20, false));
         Ok(())
     });
 }
