@@ -13,12 +13,14 @@ use weft_proto::v1::{EpochFrame, NackFrame};
 use super::{FinishRequest, HeldEvent, PushSession, cost_of, range_of};
 
 impl PushSession<'_> {
-    /// Whether another node continues to push the group, now or after this node has stopped.
+    /// Whether another session continues to push the group. It runs on this node if the leadership has returned.
     pub(super) fn has_successor(&self) -> bool {
         let view = self.push.shared.view.borrow();
         let partition = PartitionId { topic: self.push.spec.topic, index: self.push.spec.first_partition };
         let has_moved = view.owner_of(partition).is_none_or(|owner| owner.node != view.me);
-        has_moved || self.push.shared.stopping.is_cancelled()
+        let group = view.registry.group_by_id(self.push.spec.group);
+        let is_still_bound = group.is_some_and(|group| group.handler.as_ref() == Some(&self.push.spec.handler));
+        has_moved || (is_still_bound && self.push.stop.is_cancelled()) || self.push.shared.stopping.is_cancelled()
     }
 
     /// Cancels the calls if the node is about to stop. Returns that time while it is still ahead.
