@@ -20,8 +20,9 @@ impl Gossip {
     pub async fn contact_registered(self, registry: RegistryHandle, links: Links) {
         loop {
             sleep(INTERVAL).await;
-            // An old address can belong to another cluster by now. Before this point, its response would make this node exit.
-            if !registry.is_cluster_verified() {
+            // An old address can belong to another cluster by now. Before this point, its response would make this node exit, unless
+            // a seed's already does: then only a node of its own cluster prevents that.
+            if !registry.is_cluster_verified() && links.foreign_peer().is_none() {
                 continue;
             }
             let state = registry.state();
