@@ -48,7 +48,11 @@ impl ConsoleBackend {
 
     /// Returns the means to read a topic's events. The session's own task would audit a denial, so this checks first.
     pub(super) fn reader(&self, namespace: &str, topic: &str) -> Result<(SubscriptionOpener, Caller), Error> {
-        access::check(&self.cluster.current_view(), &self.caller, Permission::Read, Resource::Topic(namespace, topic))?;
+        let view = self.cluster.current_view();
+        let on = Resource::Topic(namespace, topic);
+        access::check(&view, &self.caller, Permission::Read, on)?;
+        // No session is opened for an empty topic, but a suggested role must still allow the page.
+        self.audit.ledger().record(&view, &self.caller, Permission::Read, on);
         let opener = SubscriptionOpener { sessions: self.sessions.clone(), tasks: self.tasks.clone() };
         // The missing address tells this observer from those of clients.
         Ok((opener, Caller { remote: None, ..self.caller.clone() }))

@@ -24,7 +24,7 @@ use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::access::{self, GroupRequest, GroupUse, Resource};
 use weft_cluster_registry::registry::State;
 use weft_kafka_wire::consumer::{self, Subscription};
-use weft_proto::internal::v1::{KafkaDescribe, KafkaGroupDescription};
+use weft_proto::internal::v1::{KafkaDescribe, KafkaGroupDescription, KafkaOffset};
 use weft_proto::v1::{self, Permission};
 
 use super::{KafkaGroupAdmin, KafkaGroupId};
@@ -197,15 +197,19 @@ impl KafkaGroupAdmin {
         Ok((registry, topics))
     }
 
-    /// Returns the principal for a group to remember with a commit, or an empty string. Without a member ID, an administrator of all
-    /// the namespace's topics sets offsets for others, and must not take their group.
-    pub(crate) fn committing_principal(&self, caller: &Caller, group: KafkaGroupId<'_>, member_id: &str) -> String {
+    /// Returns the principal for a group to remember with a commit, or an empty string. Without a member ID, an administrator of the
+    /// offsets' topics sets them for others, and must not take their group.
+    pub(crate) fn committing_principal(&self, caller: &Caller, member_id: &str, offsets: &[KafkaOffset]) -> String {
         let view = self.store.view();
         if !self.is_enforced() {
             return access::new_group_owner(&view, caller);
         }
-        let all_topics = Resource::Topic(group.namespace, "*");
-        let acts_for_others = member_id.is_empty() && access::permits(&view, caller, Permission::Admin, all_topics);
+        let administers = |offset: &KafkaOffset| {
+            view.registry.topic_by_id(TopicId(offset.topic)).is_none_or(|topic| {
+                access::permits(&view, caller, Permission::Admin, Resource::Topic(&topic.namespace, &topic.name))
+            })
+        };
+        let acts_for_others = member_id.is_empty() && offsets.iter().all(administers);
         if acts_for_others || *caller.principal == *ANONYMOUS { String::new() } else { caller.principal.to_string() }
     }
 

@@ -119,7 +119,7 @@ impl KafkaGroupAdmin {
             // An outsider's offset would add its topic to the group, and so admit the outsider.
             let member_id = if member.generation < 0 { "" } else { &member.member_id };
             self.check_member(caller, "commit offsets of Kafka group", group, member_id).await?;
-            let principal = self.committing_principal(caller, group, member_id);
+            let principal = self.committing_principal(caller, member_id, &offsets);
             let commit = KafkaCommit { member: Some(member), offsets, principal };
             Ok(self.send(group, Request::Commit(commit), COORDINATOR_TIMEOUT).await?.error())
         })

@@ -223,7 +223,7 @@ async fn a_group_belongs_to_the_principals_that_have_committed() {
     let analyst = fixture.grant("analyst".into(), Permission::Subscribe, "default", &["orders"]).await;
     let reader = fixture.grant("reader".into(), Permission::Read, "default", &["orders"]).await;
     fixture.grant("operator.read".into(), Permission::Subscribe, "default", &[]).await;
-    let operator = fixture.grant("operator.admin".into(), Permission::Admin, "default", &[]).await;
+    let operator = fixture.grant("operator.admin".into(), Permission::Admin, "default", &["orders"]).await;
     for caller in [&operator, &owner, &operator] {
         assert_eq!(fixture.set(caller, &[("orders", 0, 0)]).await, Ok(()));
     }

@@ -169,7 +169,7 @@ impl KafkaTransactionAdmin {
             let group_id = KafkaGroupId::new(session.id.namespace, group)?;
             let member_id = if member.generation < 0 { "" } else { &member.member_id };
             self.groups.check_member(session.caller, "commit offsets of Kafka group", group_id, member_id).await?;
-            let principal = self.groups.committing_principal(session.caller, group_id, member_id);
+            let principal = self.groups.committing_principal(session.caller, member_id, &offsets);
             let stage = StageOffsets { group: group.to_owned(), member: Some(member), offsets, stamp: None };
             let command = session.command(Command::Stage(stage));
             self.client.stage_offsets(TransactionCommand { principal, ..command }).await
