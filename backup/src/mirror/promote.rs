@@ -114,6 +114,11 @@ pub async fn promote(target: &Client, name: &str, options: PromoteOptions) -> Re
             status.problem
         )));
     }
+    if options.keep_later_events && status.phase() >= MirrorPhase::Promoting && status.promotion() != promotion {
+        return Err(Error::Refused(format!(
+            "an earlier attempt has fixed the cut of mirror {name}; repeat the promotion without --keep-later-events"
+        )));
+    }
     let is_weft = status.source.starts_with(IDENTITY_PREFIX);
     // A switch has sealed its source, and a fence would keep that from becoming a standby.
     let is_sealed = status.phase() >= MirrorPhase::Promoting && status.promotion() == MirrorPromotion::Planned;

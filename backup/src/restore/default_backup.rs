@@ -11,8 +11,19 @@ use crate::store::location::{BackupLocation, list_backups};
 /// # Errors
 /// `Refused` if that backup is of a standby. See also [`candidates`].
 pub(super) async fn default_backup(location: &BackupLocation, options: &RestoreOptions) -> Result<String, Error> {
+    let candidates = candidates(list_backups(location).await?, options.until_ms)?;
+    // A repeated command would otherwise choose a newer backup, and append the same events again.
+    if let [_, .., newest] = &candidates[..]
+        && options.append
+        && options.until_ms.is_none()
+    {
+        return Err(Error::Refused(format!(
+            "each backup is appended in full, so choose one with --backup; the newest is {}",
+            newest.id
+        )));
+    }
     let mut chosen = None;
-    for head in candidates(list_backups(location).await?, options.until_ms)?.into_iter().rev() {
+    for head in candidates.into_iter().rev() {
         let (_, manifest) = location.manifest(&head.id).await?;
         let is_sufficient = manifest.cluster.is_some() || !options.topics.is_empty();
         if is_sufficient || chosen.is_none() {

@@ -93,10 +93,29 @@ pub(super) async fn copy(
         total.replaced += copied.replaced;
     }
     producer.close().await?;
-    if !append {
+    if append {
+        check_appended(target, &described, &stored, &counts).await?;
+    } else {
         check_not_interleaved(target, &counts, producer.id()).await?;
     }
     Ok(total)
+}
+
+/// Checks that each partition has grown by the events that it lacked. It discards those that it has stored and deleted before.
+async fn check_appended(
+    target: &TopicRestore,
+    before: &TopicDescription,
+    stored: &BTreeMap<u32, u64>,
+    counts: &BTreeMap<u32, u64>,
+) -> Result<(), Error> {
+    for (before, after) in before.partitions.iter().zip(describe_fully(&target.client, &target.name).await?.partitions)
+    {
+        let count = |counts: &BTreeMap<u32, u64>| counts.get(&after.partition).copied().unwrap_or(0);
+        if after.end_offset() == before.end_offset() && count(counts) > count(stored) {
+            return Err(target.deleted_events(after.partition));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the restored events are the first in each partition. If another client published in between, the groups

@@ -36,7 +36,8 @@ pub(super) async fn check_resumable(
     described: &TopicDescription,
     is_unfinished: bool,
 ) -> Result<(), Error> {
-    for (held, saved) in described.partitions.iter().zip(&target.source.partitions) {
+    for ((held, saved), first) in described.partitions.iter().zip(&target.source.partitions).zip(first_offsets(target)?)
+    {
         if held.end_offset() == 0 {
             continue;
         }
@@ -54,6 +55,11 @@ pub(super) async fn check_resumable(
         let publishes = is_unfinished || progress.delayed > 0 || has_schedule;
         if held.end_offset() > progress.end_offset && !(publishes && progress.end_offset >= saved.end) {
             return Err(target.foreign_events(held.partition));
+        }
+        // The partition's progress would count the deleted events as restored.
+        let first = saved.objects.iter().find(|object| object.end > first).map(|object| object.first.max(first));
+        if !is_unfinished && first.is_some_and(|first| held.start_offset() > first) {
+            return Err(target.deleted_events(held.partition));
         }
     }
     Ok(())

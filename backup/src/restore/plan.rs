@@ -38,6 +38,15 @@ impl TopicRestore {
         format!("{}/{}", self.client.namespace(), self.name)
     }
 
+    /// The error for a partition that has deleted the events of an earlier attempt, and so would not store them again.
+    pub(super) fn deleted_events(&self, partition: u32) -> Error {
+        Error::Refused(format!(
+            "topic {} has deleted events that were restored from this backup (partition {partition}): delete the topic \
+             first, or restore under another name with --as or --prefix",
+            self.full_name()
+        ))
+    }
+
     /// The error for a partition that holds events from another source.
     pub(super) fn foreign_events(&self, partition: u32) -> Error {
         Error::Refused(format!(

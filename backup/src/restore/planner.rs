@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_common::Feature;
 use weft_common::call_topics::holds_calls;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
@@ -102,6 +103,19 @@ impl RestorePlan {
                 *new.entry(target.client.namespace().to_owned()).or_default() += 1;
             }
         }
+        let has_finished = later_events == LaterEvents::None
+            && method == Method::Exact
+            && status.feature_level >= Feature::ReadOnlyRestores.level()
+            && new.is_empty()
+            && try_all(targets.iter().map(has_events)).await?.contains(&true);
+        if has_finished && !options.allows_own_topics && cluster.take().is_some() {
+            targets.iter_mut().flat_map(|target| &mut target.source.groups).for_each(|group| group.handler = None);
+            warnings.push(
+                "an earlier attempt has finished, so roles, credentials, services and handlers stay as they are; \
+                 --allow-own-topics restores them again"
+                    .to_owned(),
+            );
+        }
         within_quotas(client, quotas.unwrap_or_default(), &new).await?;
         Ok(RestorePlan { backup, identity, targets, cluster, paused, warnings })
     }
@@ -122,6 +136,11 @@ impl RestorePlan {
         );
         Err(Error::Damaged(message))
     }
+}
+
+async fn has_events(target: &TopicRestore) -> Result<bool, Error> {
+    let described = describe_fully(&target.client, &target.name).await?;
+    Ok(described.partitions.iter().any(|partition| partition.end_offset() > 0))
 }
 
 /// Returns the best method that the caller's permissions allow, and warns if offsets cannot be kept.
@@ -291,6 +310,11 @@ async fn check_existing_topic(
             topic.event_bytes_max
         );
         return Err(Error::Refused(message));
+    }
+    if append && described.topic.as_ref().is_some_and(|topic| topic.restoring) {
+        return Err(Error::Refused(format!(
+            "topic {name} has an unfinished restore; repeat that, or delete the topic"
+        )));
     }
     if append || described.partitions.iter().all(|partition| partition.end_offset == Some(0)) {
         return Ok(());

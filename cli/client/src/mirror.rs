@@ -47,12 +47,11 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Promote { name, keep_later_events, partial, purpose, force } => {
             let paused = purpose.starts_paused()?;
             let options = PromoteOptions { keep_later_events, force, partial, fence: purpose.takeover, paused };
-            promoted(
-                &name,
-                &mirror::promote(&target.connect().await?, &name, options).await?,
-                !purpose.takeover,
-                output,
-            )
+            let mut report = mirror::promote(&target.connect().await?, &name, options).await?;
+            if report.promotion == MirrorPromotion::Planned || report.fence == MirrorFence::Done {
+                report.warnings.push(SOURCE_NOT_CHECKED.to_owned());
+            }
+            promoted(&name, &report, !purpose.takeover, output)
         }
         Command::Acls { source } => kafka::show_acls(source, &target.namespace, output).await,
         Command::Delete { name, with_topics } => {
@@ -61,6 +60,9 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
     }
 }
+
+const SOURCE_NOT_CHECKED: &str = "the source was stopped earlier, and was not checked now; if `weft mirror cancel --source-only` \
+                                  has reopened it, it accepts writes and can have later events";
 
 /// Adds the mirror's excluded topics to the flags, and its selected ones unless the flags have others.
 async fn add_stored_selection(args: &mut MirrorSourceArgs, target: &Target) -> Result<(), Failure> {
@@ -187,7 +189,7 @@ fn promoted(name: &str, report: &PromoteReport, is_rehearsal: bool, output: &mut
         MirrorFence::Pending => {
             lines.push("the source is not fenced yet; keep `weft mirror run` running until it is".to_owned());
         }
-        MirrorFence::Done => lines.push("the source is fenced".to_owned()),
+        MirrorFence::Done => lines.push("the source was fenced".to_owned()),
     }
     let mut counts = json!(null);
     if let Some(PromotedCounts { topics, groups, kafka_groups }) = report.counts {

@@ -133,7 +133,14 @@ impl TopicObserver<'_> {
 
     async fn groups(&mut self, described: TopicDescription) -> Result<()> {
         for group in described.groups {
-            let settings = group.group.map(|it| Group { id: 0, created_ms: 0, start: 0, ack_deadline_ms: 0, ..it });
+            let settings = group.group.map(|it| Group {
+                id: 0,
+                original_id: 0,
+                created_ms: 0,
+                start: 0,
+                ack_deadline_ms: 0,
+                ..it
+            });
             self.note(&format!("group {}", group.name), settings);
             for cursor in group.cursors {
                 let name = format!("group {} cursor {}", group.name, cursor.partition);

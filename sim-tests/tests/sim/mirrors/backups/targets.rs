@@ -117,3 +117,39 @@ fn a_restore_resumes_after_a_key_has_expired_in_its_last_phase() {
         Ok(())
     });
 }
+
+#[test]
+fn a_repeated_restore_undoes_no_change_and_counts_no_deleted_event() {
+    run(2107, 1, |sites| async move {
+        let (source, target) = (&sites.source, &sites.standby.client);
+        let location = BackupLocation::in_memory();
+        source.client.topics().create("orders", 1).await?;
+        source.publish("orders", "first").await?;
+        let role = Role { name: "app".into(), allows: vec![Permission::Publish.into()], ..Role::default() };
+        source.client.access().set_role(role).await?;
+        back_up(&source.client, &location).await?;
+        let backup = Some(back_up(&source.client, &location).await?.head.id);
+
+        let full = RestoreOptions::default();
+        restore(target, &location, &full).await?;
+        target.access().delete_role("app").await?;
+        assert!(restore(target, &location, &full).await?.warnings.concat().contains("stay as they are"));
+        assert!(target.access().roles().await?.iter().all(|role| role.name != "app"));
+
+        let topics = vec!["orders".to_owned()];
+        let append = RestoreOptions { topics, name: Some("copy".into()), append: true, ..RestoreOptions::default() };
+        let error = restore(target, &location, &append).await.expect_err("there are two backups");
+        assert!(error.to_string().contains("choose one with --backup"), "{error}");
+        let append = RestoreOptions { backup, ..append };
+        restore(target, &location, &append).await?;
+        for (topic, options) in [("copy", &append), ("orders", &full)] {
+            target.topics().truncate(topic, None, weft_sdk::StartAt::Now).await?;
+            if topic == "orders" {
+                target.topics().delete("copy").await?;
+            }
+            let error = restore(target, &location, options).await.expect_err("the event is gone");
+            assert!(error.to_string().contains("has deleted events"), "{error}");
+        }
+        Ok(())
+    });
+}
