@@ -132,6 +132,7 @@ pub async fn restore(
     // A group that exists already would deliver the events as they arrive.
     pause::in_cluster(client, &plan.paused).await?;
     restored.warnings.extend(topics::create(client, &plan.targets).await?);
+    topics::set_dedup_windows(&plan.targets).await?;
 
     let permits = Arc::new(Semaphore::new(CONCURRENT_PARTITIONS_MAX));
     let copies = plan.targets.iter().map(|target| {

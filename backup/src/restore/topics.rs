@@ -48,6 +48,23 @@ pub(super) async fn create(client: &Client, targets: &[TopicRestore]) -> Result<
     Ok(try_all(without_histories.into_iter().map(restore_histories)).await?.into_iter().flatten().collect())
 }
 
+/// Gives topics their deduplication windows before their events. Without one, a shard soon forgets the restored IDs.
+pub(super) async fn set_dedup_windows(targets: &[TopicRestore]) -> Result<(), Error> {
+    let set = async |target: &TopicRestore| {
+        let name = target.name.clone();
+        let dedup_window_ms = Some(target.settings.dedup_window_ms);
+        let request = ConfigureTopicRequest { name, dedup_window_ms, restored: true, ..Default::default() };
+        let topics = target.client.topics();
+        Ok(retry_unknown_outcome(|| topics.change(request.clone())).await.map(drop)?)
+    };
+    let has_ids = |target: &&TopicRestore| {
+        target.method == Method::Exact
+            && target.settings.dedup_window_ms > 0
+            && target.source.objects().next().is_some()
+    };
+    commit_all(targets.iter().filter(has_ids).map(&set)).await.map(drop)
+}
+
 /// Makes the restored topics writable. Until then, the cluster reports the restore as unfinished, and it can be resumed.
 pub(super) async fn release(client: &Client, targets: &[TopicRestore]) -> Result<(), Error> {
     let restoring = restoring(client).await?;

@@ -153,3 +153,34 @@ fn a_repeated_restore_undoes_no_change_and_counts_no_deleted_event() {
         Ok(())
     });
 }
+
+#[test]
+fn a_slow_restore_keeps_the_ids_of_its_events() {
+    run(2108, 1, |sites| async move {
+        let (source, target) = (&sites.source, &sites.standby.client);
+        let location = BackupLocation::in_memory();
+        let payment = Event { id: "payment-1".into(), ..weft_sdk::event("ada", "42") };
+        source.client.topics().create("payments", 1).await?;
+        source.send("payments", payment.clone()).await?;
+        source.client.topics().create("bulk", 1).await?;
+        for _ in 0..4 {
+            source.send("bulk", weft_sdk::event("large", vec![7; 900_000])).await?;
+        }
+        back_up(&source.client, &location).await?;
+
+        let options = RestoreOptions::default();
+        let is_empty =
+            async || !target.topics().describe("payments").await.is_ok_and(|it| it.partitions[0].end_offset() > 0);
+        tokio::select! {
+            _ = restore(target, &location, &options) => panic!("the restore was not interrupted"),
+            () = async { while is_empty().await {} } => {}
+        }
+        assert!(
+            target.topics().list().await?.iter().any(|topic| topic.name == "payments" && topic.dedup_window_ms > 0)
+        );
+        sleep(ms(15_000)).await;
+        restore(target, &location, &options).await?;
+        assert!(target.publish("payments", vec![payment], weft_sdk::Ack::Committed).await?.remove(0)?.duplicate);
+        Ok(())
+    });
+}
