@@ -108,10 +108,15 @@ impl RestorePlan {
             && status.feature_level >= Feature::ReadOnlyRestores.level()
             && new.is_empty()
             && try_all(targets.iter().map(has_events)).await?.contains(&true);
-        if has_finished && !options.allows_own_topics && cluster.take().is_some() {
+        if let Some(cluster) = &mut cluster
+            && has_finished
+            && !options.allows_own_topics
+        {
+            // A rehearsal can have omitted the credentials, and revoked ones stay revoked.
+            *cluster = Cluster { credentials: cluster.credentials.take(), ..Cluster::default() };
             targets.iter_mut().flat_map(|target| &mut target.source.groups).for_each(|group| group.handler = None);
             warnings.push(
-                "an earlier attempt has finished, so roles, credentials, services and handlers stay as they are; \
+                "an earlier attempt has finished, so roles, grants, services and handlers stay as they are; \
                  --allow-own-topics restores them again"
                     .to_owned(),
             );
