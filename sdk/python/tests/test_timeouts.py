@@ -54,14 +54,14 @@ def test_a_job_that_hangs_its_only_worker_is_dead_lettered_and_frees_its_key(
         if job.text == "hangs":
             may_return.wait(120)
 
-    blocking_client.create_topic("stuck", partitions=1)
-    blocking_client.create_group("stuck", "work", backoff=0.01, max_deliveries=3)
-    with ThreadPoolExecutor() as threads, blocking_client.consume("stuck", "work", timeout=1) as consumer:
+    blocking_client.create_topic("lone-worker", partitions=1)
+    blocking_client.create_group("lone-worker", "work", backoff=0.01, max_deliveries=3)
+    with ThreadPoolExecutor() as threads, blocking_client.consume("lone-worker", "work", timeout=1) as consumer:
         threads.submit(consumer.run, convert)
         try:
-            handled = blocking_client.publish("stuck", "hangs", key="a", ack="handled").handled
+            handled = blocking_client.publish("lone-worker", "hangs", key="a", ack="handled").handled
             assert [(job.outcome, job.reason) for job in handled] == [("PARKED", "an earlier attempt is still running")]
-            blocking_client.publish("stuck", "next", key="a", ack="handled")
+            blocking_client.publish("lone-worker", "next", key="a", ack="handled")
             assert started == ["hangs", "next"]
         finally:
             may_return.set()
