@@ -21,9 +21,15 @@ impl State {
             return;
         }
         let floor = floor.min(OFFSET_MAX);
-        let partition = self.partition_mut(id);
-        partition.sparse.offset_floor = partition.sparse.offset_floor.max(floor);
-        self.delayed.skip_tickets_below(floor);
+        let sparse = &mut self.partition_mut(id).sparse;
+        let is_new = floor > sparse.offset_floor;
+        sparse.offset_floor = sparse.offset_floor.max(floor);
+        if !self.seen.keeps_ids() {
+            self.delayed.skip_tickets_below(floor);
+        } else if is_new {
+            // A floor can be ahead of the clock, but a cluster that takes over skips only the tickets up to the clock.
+            self.delayed.skip_tickets_below(history::next_floor(0, self.log_time));
+        }
         self.outbox.raise_first_epoch(history::first_epoch(floor));
     }
 

@@ -1,6 +1,6 @@
 //! Histories: offset floors, and the gaps that they leave.
 
-use weft_cluster_base::history::GAP_OFFSETS_MIN;
+use weft_cluster_base::history::{GAP_OFFSETS_MIN, next_floor};
 use weft_fuzz::golden;
 use weft_proto::internal::v1::{RestoreCommand, TrimPartition};
 use weft_proto::v1::{OffsetGap, Retention};
@@ -120,6 +120,17 @@ fn tickets_and_dead_letters_get_new_numbers_after_a_recovery() {
     assert_eq!(delay(&mut bench), (FLOOR, 1), "the ticket is in a new delay log");
     assert_eq!(bench.park_and_route(1), (7_000, 0), "the destination may have stored later sequence numbers");
     bench.assert_round_trip();
+}
+
+#[test]
+fn tickets_follow_the_clock_when_a_floor_is_ahead_of_it() {
+    let mut bench = Bench::new();
+    bench.now = 57 * YEAR_MS;
+    let by_clock = next_floor(0, Millis(bench.now));
+    let put_partitions = vec![PutPartition { offset_floor: by_clock + FLOOR, ..put_partition(2) }];
+    bench.apply(ShardEntry { put_partitions, keeps_ids: true, ..ShardEntry::default() });
+    let result = bench.append(super::timed::delayed(1, bench.now + 9_000, None));
+    assert!(matches!(result, AppendResult::Delayed { ticket, .. } if ticket == by_clock), "{result:?}");
 }
 
 #[test]
