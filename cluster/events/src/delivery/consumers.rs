@@ -9,13 +9,12 @@ use super::{CREDIT_MAX, ConsumerId, Delivery, Effect};
 /// A group's consumers on this shard, with their credit and their unsent deliveries.
 ///
 /// An event goes to the consumer with the fewest unsettled events, so that a slow consumer gets fewer. Ties go to the
-/// one that has waited longest, so that idle consumers take turns.
+/// one that has waited longest, so that idle consumers take turns. Silent consumers come last.
 #[derive(Debug)]
 pub(super) struct Consumers {
     all: BTreeMap<ConsumerId, Consumer>,
-    /// The consumers with both event and byte credit, ordered by unsettled events and turn. The first gets the next
-    /// event.
-    eligible: BTreeSet<(u64, u64, ConsumerId)>,
+    /// The consumers with both event and byte credit, ordered by load and turn. The first gets the next event.
+    eligible: BTreeSet<(Load, u64, ConsumerId)>,
     /// The total event credit of the eligible consumers.
     free: u64,
     /// The consumers with a non-empty outbox, in the order of their first delivery.
@@ -24,6 +23,9 @@ pub(super) struct Consumers {
     turn: u64,
     rng: SeededRng,
 }
+
+/// Whether a consumer is silent, and its unsettled events.
+type Load = (bool, u64);
 
 #[derive(Debug, Default)]
 struct Consumer {
@@ -34,6 +36,8 @@ struct Consumer {
     unanswered: u64,
     /// Deliveries whose credit the consumer has not replenished.
     uncredited: u64,
+    /// It has missed a deadline, and sent no ack, nack or extension since.
+    is_silent: bool,
     turn: u64,
     outbox: Vec<Delivery>,
 }
@@ -41,8 +45,8 @@ struct Consumer {
 impl Consumer {
     /// Estimates the events that the consumer is still processing. An event's ack and its credit may arrive in any
     /// order, and a client may omit either, so the lower count is used.
-    fn unsettled(&self) -> u64 {
-        self.unanswered.min(self.uncredited)
+    fn load(&self) -> Load {
+        (self.is_silent, self.unanswered.min(self.uncredited))
     }
 
     /// Returns the number of events that the consumer can be sent.
@@ -72,7 +76,7 @@ impl Consumers {
 
     pub(super) fn remove(&mut self, id: ConsumerId) {
         if let Some(consumer) = self.all.remove(&id) {
-            self.eligible.remove(&(consumer.unsettled(), consumer.turn, id));
+            self.eligible.remove(&(consumer.load(), consumer.turn, id));
             self.free -= consumer.free();
             self.due.retain(|due| *due != id);
         }
@@ -108,6 +112,14 @@ impl Consumers {
         });
     }
 
+    pub(super) fn is_silent(&self, id: ConsumerId) -> bool {
+        self.all.get(&id).is_some_and(|consumer| consumer.is_silent)
+    }
+
+    pub(super) fn set_silent(&mut self, id: ConsumerId, is_silent: bool) {
+        self.change(id, |consumer| consumer.is_silent = is_silent);
+    }
+
     /// Returns the number of events that can be sent to all consumers together.
     pub(super) fn free(&self) -> u64 {
         self.free
@@ -122,9 +134,8 @@ impl Consumers {
     /// first eligible one.
     pub(super) fn choose(&self, preferred: Option<ConsumerId>) -> Option<ConsumerId> {
         let (fewest, _, next) = *self.eligible.first()?;
-        let ready = |id: &ConsumerId| {
-            self.all.get(id).is_some_and(|consumer| consumer.free() > 0 && consumer.unsettled() <= fewest)
-        };
+        let ready =
+            |id: &ConsumerId| self.all.get(id).is_some_and(|consumer| consumer.free() > 0 && consumer.load() <= fewest);
         preferred.filter(ready).or(Some(next))
     }
 
@@ -160,12 +171,12 @@ impl Consumers {
     /// Modifies a consumer, if it exists, and keeps `eligible` and `free` consistent.
     fn change(&mut self, id: ConsumerId, change: impl FnOnce(&mut Consumer)) {
         let Some(consumer) = self.all.get_mut(&id) else { return };
-        self.eligible.remove(&(consumer.unsettled(), consumer.turn, id));
+        self.eligible.remove(&(consumer.load(), consumer.turn, id));
         self.free -= consumer.free();
         change(consumer);
         self.free += consumer.free();
         if consumer.free() > 0 {
-            self.eligible.insert((consumer.unsettled(), consumer.turn, id));
+            self.eligible.insert((consumer.load(), consumer.turn, id));
         }
     }
 }

@@ -82,6 +82,9 @@ impl Dispatcher {
     /// Processes one input and appends the resulting actions to `effects`. `now` must never decrease.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         let mut permits = 0;
+        if let Input::Ack { consumer, .. } | Input::Nack { consumer, .. } | Input::Extend { consumer, .. } = input {
+            self.set_silent(consumer, false);
+        }
         match input {
             Input::Open { partition, dispatch, cursor, failed } => {
                 self.close(partition);
@@ -315,12 +318,22 @@ impl Dispatcher {
     }
 
     fn leave(&mut self, now: Instant, consumer: ConsumerId, lost: bool, effects: &mut Vec<Effect>) {
+        // A silent consumer had stopped before its present events arrived.
+        let lost = lost && !self.consumers.is_silent(consumer);
         for place in self.remove_consumer(consumer) {
             if lost {
                 self.fail_unanswered(now, place, CONSUMER_LOST, effects);
             } else {
                 self.return_ready(place);
             }
+        }
+    }
+
+    /// A frozen process keeps its connection and its credit. It must not use up the attempts of events that others could run.
+    fn set_silent(&mut self, consumer: ConsumerId, is_silent: bool) {
+        if self.consumers.is_silent(consumer) != is_silent {
+            self.consumers.set_silent(consumer, is_silent);
+            self.isolation.set_silent(consumer, is_silent);
         }
     }
 
@@ -353,8 +366,7 @@ impl Dispatcher {
         let blame = *window.blame(offset);
         let attempts_left = max_deliveries.map_or(u32::MAX, |max| max.saturating_sub(window.failures(offset)));
 
-        // A suspect that was not alone was still waiting for its turn in the session.
-        if !blame.is_sole && (attempts_left <= 1 || blame.is_suspect()) {
+        if blame.awaits_turn() || !blame.is_sole && attempts_left <= 1 {
             window.blame(offset).losses = Blame::SUSPECT_LOSSES;
             self.return_ready(place);
         } else if blame.is_suspect() {
@@ -557,8 +569,12 @@ impl Dispatcher {
 
     fn expire(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         while let Some((at, place)) = self.timers.pop_deadline(now) {
-            if deadline_of(&self.windows, place) != Some(at) {
-                continue;
+            let consumer = match self.phase(place) {
+                Some(Phase::InFlight(consumer, deadline)) if deadline == at => consumer,
+                _ => continue,
+            };
+            if !self.window(place.0).blame(place.1).awaits_turn() {
+                self.set_silent(consumer, true);
             }
             let reservation = self.window(place.0).reservations.unclaimed.get(&place.1);
             match reservation.map_or(Some(DEADLINE_PASSED), |reserved| reserved.failure) {

@@ -9,8 +9,8 @@ use super::timers::EventPosition;
 /// The consumers that isolate suspects, and the suspects that wait for one of them.
 #[derive(Debug, Default)]
 pub(super) struct Isolation {
-    /// A consumer has the same rank on all shards, so they choose alike without coordination.
-    ranks: BTreeMap<ConsumerId, u64>,
+    /// A consumer has the same rank on all shards, so they choose alike without coordination. The flag puts silent ones last.
+    ranks: BTreeMap<ConsumerId, (bool, u64)>,
     /// The consumer that runs the suspects.
     runner: Option<ConsumerId>,
     /// Ready suspects for which the runner had no credit.
@@ -21,8 +21,15 @@ pub(super) struct Isolation {
 
 impl Isolation {
     pub(super) fn add(&mut self, consumer: ConsumerId, rank: u64) {
-        self.ranks.insert(consumer, rank);
+        self.ranks.insert(consumer, (false, rank));
         self.choose_after(None);
+    }
+
+    pub(super) fn set_silent(&mut self, consumer: ConsumerId, is_silent: bool) {
+        if let Some(rank) = self.ranks.get_mut(&consumer) {
+            rank.0 = is_silent;
+            self.choose_after(None);
+        }
     }
 
     pub(super) fn remove(&mut self, consumer: ConsumerId) {

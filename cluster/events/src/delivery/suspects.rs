@@ -168,3 +168,29 @@ fn suspects_go_to_one_consumer_and_to_the_next_if_it_stalls() {
     group.input(Input::Tick);
     assert_eq!(group.consumers, [first, second]);
 }
+
+#[test]
+fn a_frozen_consumer_gets_no_event_that_another_can_take() {
+    let healthy = ConsumerId(2);
+    // With one failure each, the events become suspects.
+    for failures in [0, 1] {
+        let mut group = Group::new(3, failures);
+        group.join_as(healthy, 100);
+        group.consumers.clear();
+        group.miss_deadline();
+        group.input(Input::Events { partition: 0, base: 2, events: summaries(&[3, 4, 5]) });
+        assert_eq!(group.consumers, [healthy; 5]);
+
+        group.input(Input::Extend { consumer: CONSUMER, ranges: vec![range(0)] });
+        group.input(Input::Events { partition: 0, base: 5, events: summaries(&[6]) });
+        assert_eq!(group.consumers.last(), Some(&CONSUMER));
+    }
+}
+
+#[test]
+fn the_loss_of_a_frozen_consumer_blames_no_event() {
+    let mut group = Group::new(None, 0);
+    group.miss_deadline();
+    group.crash();
+    assert_eq!(group.suspects(), [false; 2]);
+}

@@ -455,6 +455,8 @@ fn max_deliveries_parks_an_event_and_releases_its_key() {
     assert_eq!(bench.wait(second), [deliver(A, &[(0, 2)])]);
     assert_eq!(bench.wait(ACK_DEADLINE), [deliver(A, &[(0, 3)])]);
     assert_eq!(bench.failed, [(0, 1, second), (0, 2, Duration::ZERO)]);
+    // The consumer is not frozen.
+    bench.input(Input::Extend { consumer: A, ranges: vec![range(0, 0)] });
     let effects = bench.input(Input::Leave { consumer: A, lost: true });
     assert_eq!(effects, [parked(0, 3, "its consumer was lost")]);
     assert_eq!(bench.input(Input::Join { consumer: A, credit: 9, byte_credit: i64::MAX }), [deliver(A, &[(1, 1)])]);

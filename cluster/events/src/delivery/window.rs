@@ -87,6 +87,11 @@ impl Blame {
         self.losses >= Blame::SUSPECT_LOSSES
     }
 
+    /// Whether the session still holds the delivery back, until its consumer runs nothing else.
+    pub(super) fn awaits_turn(self) -> bool {
+        self.is_suspect() && !self.is_sole
+    }
+
     /// The shard's state does not record how an event failed, so it is a suspect if one more failure would park it.
     fn inherited(failures: u32, config: &Config) -> Blame {
         let is_last_attempt = config.max_deliveries.is_some_and(|max| failures.saturating_add(1) >= max);

@@ -163,13 +163,14 @@ impl Dispatcher {
             _ => BTreeSet::new(),
         };
         let holder = self.holders.get(&consumer).copied();
+        let failure = (!self.consumers.is_silent(consumer)).then_some(CONSUMER_LOST);
         for place in self.remove_consumer(consumer) {
             let (Some(holder), Some(Phase::InFlight(_, deadline))) = (holder, self.phase(place)) else {
                 self.return_ready(place);
                 continue;
             };
             let (until, failure) = match departure {
-                Departure::Disconnected => (now + DISCONNECT_TIMEOUT, Some(CONSUMER_LOST)),
+                Departure::Disconnected => (now + DISCONNECT_TIMEOUT, failure),
                 Departure::Moving => (now + CLAIM_TIMEOUT, None),
                 Departure::Lent(_) if lent.contains(&place) => (deadline, None),
                 Departure::Lent(_) => {
