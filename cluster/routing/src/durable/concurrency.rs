@@ -96,6 +96,12 @@ impl AdaptiveConcurrency {
         (self.limit as usize).saturating_sub(self.in_flight.len())
     }
 
+    /// Returns the number of calls in flight, if no call can start until one of them ends, and none has for `silence`.
+    pub fn stalled_calls(&self, now: Instant, silence: Duration) -> Option<usize> {
+        let is_full = self.in_flight.len() >= self.limit.max(UNANSWERED_MAX) as usize;
+        (is_full && now >= self.last_change + silence).then_some(self.in_flight.len())
+    }
+
     /// Starts a call that must end within `timeout`.
     ///
     /// # Errors

@@ -46,7 +46,7 @@ pub(super) struct ShardPacer {
 pub(super) struct PacedCall {
     state: Arc<SharedState>,
     ticket: CallTicket,
-    call: TimedCall,
+    pub(super) call: TimedCall,
     latency: Option<Duration>,
     is_suspect: bool,
     /// It exceeds the limit after a timeout, to find out whether the server or only the earlier jobs hang.
@@ -77,6 +77,11 @@ impl ShardPacer {
     /// Whether the next suspect must wait for the call of another.
     pub(super) fn runs_suspect(&self) -> bool {
         self.state.borrow().runs_suspect
+    }
+
+    /// Returns the number of calls in flight, if they keep any other from starting, and none has ended for `silence`.
+    pub(super) fn stalled_calls(&self, silence: Duration) -> Option<usize> {
+        self.state.borrow().concurrency.stalled_calls(Instant::now().into_std(), silence)
     }
 
     /// Starts a call that must end within `timeout`, or else waits in line until `leave_line`.
@@ -164,6 +169,20 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(10);
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_that_all_hang_are_reported() {
+        let mut pacer = GroupPacers::default().join(GroupId(1), 0);
+        let mut calls = Vec::new();
+        for _ in 0..120 {
+            calls.extend(pacer.try_start(TIMEOUT * 100, false));
+            assert!(calls.len() == 32 || pacer.stalled_calls(Duration::ZERO).is_none());
+            tokio::time::advance(TIMEOUT).await;
+        }
+        assert_eq!(pacer.stalled_calls(TIMEOUT), Some(32));
+        calls.pop();
+        assert_eq!(pacer.stalled_calls(Duration::ZERO), None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn shards_take_turns_for_their_groups_limit() {

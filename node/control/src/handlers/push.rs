@@ -43,6 +43,7 @@ use super::outputs::RoutedResponse;
 use super::pacing::ShardPacer;
 use super::pending::PendingFrames;
 use super::suspects::LostCalls;
+use super::timeouts::TimedCall;
 use super::{DispatcherState, PushSpec};
 
 /// Backoff for rejoining the group and for retrying unreachable instances.
@@ -293,6 +294,8 @@ struct CallTarget {
     /// Its first event.
     first: OffsetRange,
     cancel: CancellationToken,
+    /// Present if it is a probe, which may time out in the server's queue without having run.
+    probe: Option<TimedCall>,
 }
 
 /// The events of a finished call, and the handler's response for each unless the call was cancelled.

@@ -27,6 +27,10 @@ impl LostCalls {
         *self.0.entry(position).or_default() += 1;
     }
 
+    pub(super) fn contains(&self, delivery: &Delivery) -> bool {
+        self.0.contains_key(&(delivery.partition, delivery.offset))
+    }
+
     /// Two losses make a suspect. So does one before the last two attempts, because another node's suspect can still spoil one.
     pub(super) fn is_suspect(&self, delivery: &Delivery, max_deliveries: Option<u32>) -> bool {
         match self.0.get(&(delivery.partition, delivery.offset)) {

@@ -20,6 +20,13 @@ pub(super) struct TimedCall {
     pub(super) is_probe: bool,
 }
 
+impl TimedCall {
+    /// Whether a call that ends at `now` without a response has used up its time.
+    pub(super) fn has_timed_out(&self, now: Instant) -> bool {
+        now - self.started >= self.timeout.mul_f64(0.9)
+    }
+}
+
 /// Restricts the calls that the adaptive limit would allow.
 #[derive(Default)]
 pub(super) struct TimeoutGuard {
@@ -28,8 +35,8 @@ pub(super) struct TimeoutGuard {
     excess: Option<(u32, Instant)>,
     /// The most calls in flight after a timeout, and until when.
     ceiling: Option<(u32, Instant)>,
-    /// When a call may exceed the ceiling, while nothing has been responded to since a timeout. Perhaps only the jobs hang.
-    probe_at: Option<Instant>,
+    /// Nothing has been responded to since a timeout. Perhaps only the jobs hang, so probes may exceed the ceiling.
+    is_silent: bool,
     /// The latest start of a call that was responded to.
     responded_start: Option<Instant>,
 }
@@ -37,14 +44,15 @@ pub(super) struct TimeoutGuard {
 impl TimeoutGuard {
     /// Returns the time until which no call may start, unless one ends.
     pub(super) fn blocked_until(&self, now: Instant, exceeds_limit: bool) -> Option<Instant> {
-        match (self.ceiling, self.excess) {
-            (Some((calls, until)), _) if self.in_flight >= calls && now < until => match self.probe_at {
-                Some(at) if at <= now => None,
-                probe_at => probe_at.or(Some(until)),
-            },
-            (_, Some((_, until))) if exceeds_limit && now < until => Some(until),
+        match (self.reached_ceiling_until(now), self.excess) {
+            (Some(until), _) if !self.is_silent => Some(until),
+            (ceiling, Some((_, until))) if (exceeds_limit || ceiling.is_some()) && now < until => Some(until),
             _ => None,
         }
+    }
+
+    fn reached_ceiling_until(&self, now: Instant) -> Option<Instant> {
+        self.ceiling.filter(|(calls, until)| self.in_flight >= *calls && now < *until).map(|(_, until)| until)
     }
 
     /// Whether a call has recently timed out without being overtaken.
@@ -54,12 +62,9 @@ impl TimeoutGuard {
 
     /// Records a call. While a server is silent, the pause between calls beyond the limit doubles.
     pub(super) fn start(&mut self, now: Instant, timeout: Duration, exceeds_limit: bool) -> TimedCall {
-        let is_probe = self.has_timed_out(now) && self.ceiling.is_some_and(|(calls, _)| self.in_flight >= calls);
-        if is_probe {
-            self.probe_at = Some(now + timeout);
-        }
+        let is_probe = self.reached_ceiling_until(now).is_some();
         self.in_flight += 1;
-        if exceeds_limit && timeout < SHORT_TIMEOUT {
+        if is_probe || exceeds_limit && timeout < SHORT_TIMEOUT {
             let count = self.excess.map_or(1, |(count, _)| count.saturating_add(1));
             self.excess = Some((count, now + Duration::from_secs(1 << count.min(4))));
         }
@@ -71,7 +76,7 @@ impl TimeoutGuard {
         let latency = now - call.started;
         if has_response {
             self.excess = None;
-            self.probe_at = None;
+            self.is_silent = false;
             self.responded_start = self.responded_start.max(Some(call.started));
             if let Some((calls, _)) = &mut self.ceiling
                 && call.concurrency >= *calls
@@ -80,12 +85,9 @@ impl TimeoutGuard {
                 // A probe that has overtaken the silent calls shows that they did not wait in a queue.
                 *calls = if call.is_probe && self.in_flight > 1 { u32::MAX } else { calls.saturating_add(1) };
             }
-        } else if latency >= call.timeout.mul_f64(0.9)
-            && call.concurrency > 1
-            && self.responded_start <= Some(call.started)
-        {
+        } else if call.has_timed_out(now) && call.concurrency > 1 && self.responded_start <= Some(call.started) {
             self.ceiling = Some(((self.in_flight / 2).max(1), now + CEILING_LIFETIME));
-            self.probe_at = Some(now + call.timeout / 2);
+            self.is_silent = true;
         }
         self.in_flight -= 1;
     }
@@ -120,7 +122,22 @@ mod tests {
             let [_, second, third] = [0, 1, 2].map(|seconds| guard.start(now + SECOND * seconds, TIMEOUT, false));
             guard.finish(now + SECOND * 3, third, is_overtaken);
             guard.finish(second.started + TIMEOUT, second, false);
-            assert_eq!(guard.blocked_until(second.started + TIMEOUT, false).is_none(), is_overtaken);
+            assert_eq!(guard.start(second.started + TIMEOUT, TIMEOUT, false).is_probe, !is_overtaken);
         }
+    }
+
+    #[tokio::test]
+    async fn further_timeouts_do_not_put_off_a_probe() {
+        let mut guard = TimeoutGuard::default();
+        let now = Instant::now();
+        let calls = [0, 1, 2, 3, 4, 5].map(|seconds| guard.start(now + SECOND * seconds, TIMEOUT, false));
+        let at = |call: usize| calls[call].started + TIMEOUT;
+        guard.finish(at(1), calls[1], false);
+        let probe = guard.start(at(1), TIMEOUT, false);
+        guard.finish(at(2), calls[2], false);
+        assert_eq!(guard.blocked_until(at(2), false), Some(probe.started + SECOND * 2));
+
+        guard.finish(at(2), calls[0], true);
+        assert_eq!(guard.blocked_until(at(2), false), Some(at(2) + CEILING_LIFETIME), "the server is only slow");
     }
 }

@@ -99,9 +99,13 @@ async fn good_jobs_pass_hanging_ones(shared: WorkloadContext) -> turmoil::Result
 
     let hanging = (0..20).map(|number| Event { id: format!("hang-{number}"), ..weft_sdk::event("", "job") });
     client.publish(TOPIC, hanging.collect(), Ack::Committed).await?;
-    let good = run_jobs(&client, (0..20).map(|number| number.to_string()).collect());
-    let jobs = tokio::time::timeout(ms(120_000), good).await??;
-    assert!(jobs.values().all(|job| job.state() == JobState::Done), "{jobs:?}");
+    for (round, limit) in [120_000, 60_000].into_iter().enumerate() {
+        let good = run_jobs(&client, (0..20).map(|number| format!("{round}-{number}")).collect());
+        let jobs = tokio::time::timeout(ms(limit), good).await??;
+        assert!(jobs.values().all(|job| job.state() == JobState::Done), "{jobs:?}");
+        // Meanwhile the server gets only jobs that hang.
+        sleep(ms(90_000 * (1 - round as u64))).await;
+    }
     Ok(())
 }
 

@@ -86,21 +86,37 @@ impl PushSession<'_> {
             if limits.events_max == 1 {
                 paced = self.pacer.try_start(call_timeout(&shared, &spec, deadline - now), is_suspect);
                 if paced.is_none() {
+                    if let Some(calls) = self.pacer.stalled_calls(ack_deadline) {
+                        let reason = format!(
+                            "all {calls} calls to the handler have run for longer than the ack deadline; if they hang, \
+                             cancel their jobs or lower the service's timeout"
+                        );
+                        self.push.health.set(&shared, HandlerState::Waiting, reason);
+                    }
                     return;
                 }
             }
 
             // The oldest events are the neighbours of those that hang.
-            if paced.as_ref().is_some_and(|paced| paced.is_probe && !is_suspect)
-                && let Some(newest) = self.waiting.iter().rposition(|held| held.delivery.attempt == 1)
+            let is_untried =
+                |held: &HeldEvent| held.delivery.attempt == 1 && !self.push.lost_calls.contains(&held.delivery);
+            let mut probe = None;
+            if let Some(paced) = paced.as_ref().filter(|paced| paced.is_probe && !is_suspect)
+                && let Some(newest) = self.waiting.iter().rposition(is_untried)
             {
                 self.waiting.make_contiguous()[..=newest].rotate_right(1);
+                probe = Some(paced.call);
             }
 
             let mut events = self.take(now, instance, limits);
             permit.hold(events.iter().map(|held| held.delivery.event.len()).sum());
             let cancel = CancellationToken::new();
-            self.targets.push(CallTarget { instance, first: range_of(&events[0].delivery), cancel: cancel.clone() });
+            self.targets.push(CallTarget {
+                instance,
+                first: range_of(&events[0].delivery),
+                cancel: cancel.clone(),
+                probe,
+            });
             let period = ack_deadline / TICKS_PER_DEADLINE;
             let mut extender = DeadlineExtender { extensions: self.extension_sender.clone(), period, extended: now };
             shared.metrics.calls.inc();

@@ -14,7 +14,8 @@ impl PushSession<'_> {
         let shared = self.push.shared.clone();
         let first = range_of(&events[0].delivery);
         let at = self.targets.iter().position(|call| call.first == first);
-        let is_cancelled = at.is_some_and(|at| self.targets.swap_remove(at).cancel.is_cancelled());
+        let target = at.map(|at| self.targets.swap_remove(at));
+        let is_cancelled = target.as_ref().is_some_and(|target| target.cancel.is_cancelled());
         let (Some(outcome), false) = (outcome, is_cancelled) else {
             if self.is_interrupted {
                 return self.fail_interrupted(&events);
@@ -26,8 +27,12 @@ impl PushSession<'_> {
             return;
         };
         let error = outcome.as_ref().err();
+        let probe = target.and_then(|target| target.probe);
+        let was_failed_probe = error.is_some() && probe.is_some_and(|probe| probe.has_timed_out(Instant::now()));
         if self.limits.events_max == 1 && error.is_none_or(|error| error.sent) {
-            self.push.lost_calls.record(&events[0].delivery, error.is_some_and(|error| error.is_lost));
+            self.push
+                .lost_calls
+                .record(&events[0].delivery, was_failed_probe || error.is_some_and(|error| error.is_lost));
         }
         match outcome {
             Ok(responses) => {
@@ -52,7 +57,8 @@ impl PushSession<'_> {
             Err(InvokeError { sent: true, reason, .. }) => {
                 shared.metrics.failures.inc();
                 self.push.health.set(&shared, HandlerState::Failing, reason.clone());
-                let again = RoutedResponse::retry(reason);
+                let mut again = RoutedResponse::retry(reason);
+                again.response.postpone = was_failed_probe;
                 events.iter().for_each(|held| self.settle(held, again.clone()));
             }
         }
