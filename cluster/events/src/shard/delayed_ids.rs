@@ -10,17 +10,24 @@ use weft_cluster_base::ids::PartitionId;
 pub(super) struct DelayedIds {
     keys: BTreeMap<u64, u128>,
     tickets: BTreeSet<(PartitionId, u128, u64)>,
+    /// The number of tickets of each partition that has any.
+    counts: BTreeMap<PartitionId, u64>,
 }
 
 impl DelayedIds {
     pub(super) fn insert(&mut self, partition: PartitionId, key: u128, ticket: u64) {
         self.keys.insert(ticket, key);
-        self.tickets.insert((partition, key, ticket));
+        if self.tickets.insert((partition, key, ticket)) {
+            *self.counts.entry(partition).or_default() += 1;
+        }
     }
 
     pub(super) fn remove(&mut self, partition: PartitionId, ticket: u64) {
-        if let Some(key) = self.keys.remove(&ticket) {
-            self.tickets.remove(&(partition, key, ticket));
+        if let Some(key) = self.keys.remove(&ticket)
+            && self.tickets.remove(&(partition, key, ticket))
+            && let Some(count @ 2..) = self.counts.remove(&partition)
+        {
+            self.counts.insert(partition, count - 1);
         }
     }
 
@@ -34,7 +41,7 @@ impl DelayedIds {
     }
 
     pub(super) fn count_of(&self, partition: PartitionId) -> u64 {
-        self.tickets.range((partition, 0, 0)..=(partition, u128::MAX, u64::MAX)).count() as u64
+        self.counts.get(&partition).copied().unwrap_or(0)
     }
 
     /// Returns the tickets in order, and their keys as 16 bytes each.
