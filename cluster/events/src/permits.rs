@@ -67,10 +67,13 @@ impl Ledger {
     }
 
     /// Records a shard's report, and grants as many permits as the limits in `config` allow. `now` must never decrease.
+    ///
+    /// A request that got nothing may be repeated, without its `released`.
     pub fn request(&mut self, now: Instant, config: &Config, request: &PermitRequest) -> PermitResponse {
         self.shards.retain(|_, report| now < report.received + REPORT_LIFETIME);
         let version = (request.epoch, request.sequence);
-        if self.shards.get(&request.shard).is_some_and(|report| report.version >= version) {
+        let is_stale = |report: &Report| (report.version, report.held) > (version, request.in_flight);
+        if self.shards.get(&request.shard).is_some_and(is_stale) {
             return self.response(now, 0);
         }
         let waiting_since = self.shards.remove(&request.shard).and_then(|report| report.waits(now)).unwrap_or(now);

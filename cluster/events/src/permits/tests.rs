@@ -144,3 +144,13 @@ fn shards_retry_sooner_while_deliveries_are_released() {
     });
     assert_eq!(waits, [REPORT_INTERVAL, RETRY_INTERVAL, RETRY_INTERVAL, REPORT_INTERVAL]);
 }
+
+#[test]
+fn a_request_can_be_repeated_until_it_is_granted() {
+    let origin = testing::origin();
+    let mut ledger = Ledger::new(origin);
+    let mut granted = |request| ledger.request(origin + WARM_UP, &concurrency(1), &request).granted;
+    assert_eq!([request(0, 1, 0, 1), request(1, 1, 0, 1), request(1, 1, 0, 1)].map(&mut granted), [1, 0, 0]);
+    assert_eq!([request(0, 2, 0, 0), request(1, 1, 0, 1), request(1, 1, 0, 1)].map(&mut granted), [0, 1, 0]);
+    assert_eq!(granted(request(0, 3, 0, 1)), 0, "the repetition has not undone the grant");
+}

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, TopicId};
+use weft_cluster_base::ids::{Epoch, GroupId, NodeId, PartitionId, TopicId};
 use weft_cluster_events::delivery::Config;
 use weft_cluster_events::permits::{Ledger, WARM_UP};
 use weft_link::Lane;
@@ -22,6 +23,17 @@ use crate::{ShardManager, timer};
 /// Shorter than the warm-up, so that a former coordinator's permits are never used after the next one has begun to grant.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The ledger of a group that this shard coordinates.
+pub(super) struct GroupLedger {
+    epoch: Epoch,
+    ledger: Ledger,
+    /// Notified of each report, which may have freed a permit.
+    reports: watch::Sender<()>,
+}
+
+/// A ledger's response, the limits that it applied, and a receiver for the reports after it.
+type Consultation = (PermitResponse, Config, watch::Receiver<()>);
+
 /// Returns the partition whose leader coordinates the groups of the request's topic.
 fn coordinating_partition(request: &PermitRequest) -> PartitionId {
     PartitionId { topic: TopicId(request.topic), index: 0 }
@@ -36,7 +48,18 @@ impl ShardManager {
     /// `OUTCOME_UNKNOWN`.
     pub async fn grant_permits(&self, request: &PermitRequest) -> Result<PermitResponse, Error> {
         let replica = self.replica_of(coordinating_partition(request))?;
-        let (response, config) = consult_ledger(&replica, request)?;
+        let (mut response, mut config, mut reports) = consult_ledger(&replica, request, true)?;
+        // A shard without deliveries has nothing more to report, so its request can wait here for the next free permit.
+        if request.wanted > 0 && request.in_flight == 0 && config.rate.is_none() && response.granted == 0 {
+            let until = Instant::now() + Duration::from_millis(response.retry_after_ms.into());
+            let again = PermitRequest { released: 0, ..*request };
+            while response.granted == 0 && timeout_at(until, reports.changed()).await.is_ok() {
+                (response, config, reports) = consult_ledger(&replica, &again, false)?;
+            }
+            if response.granted == 0 {
+                response.retry_after_ms = 0;
+            }
+        }
         // The next coordinator's warm-up covers only a shorter interval.
         if response.granted > 0 && config.rate.is_some_and(|rate| rate.interval() > WARM_UP) {
             let rate_permits = vec![RatePermit { topic: request.topic, group: request.group }];
@@ -46,8 +69,8 @@ impl ShardManager {
     }
 }
 
-/// Returns the response of the group's ledger, and the limits that it applied.
-fn consult_ledger(replica: &ShardReplica, request: &PermitRequest) -> Result<(PermitResponse, Config), Error> {
+/// Passes a request to the group's ledger. A new one wakes the requests that wait.
+fn consult_ledger(replica: &ShardReplica, request: &PermitRequest, is_new: bool) -> Result<Consultation, Error> {
     let epoch = replica.acting()?.epoch;
     replica.record_acting(epoch);
     let now = Instant::now().into_std();
@@ -60,17 +83,19 @@ fn consult_ledger(replica: &ShardReplica, request: &PermitRequest) -> Result<(Pe
     let config = Config::of(&group.settings);
     let log_time = replica.log_time(state.shard.log_time());
     let mut ledgers = replica.dispatchers.ledgers.lock();
-    if ledgers.get(&key).is_none_or(|(of, _)| *of != epoch) {
-        ledgers.retain(|(topic, group), (of, _)| *of == epoch && group_of(*topic, *group).is_some());
+    if ledgers.get(&key).is_none_or(|group| group.epoch != epoch) {
+        ledgers.retain(|(topic, group), kept| kept.epoch == epoch && group_of(*topic, *group).is_some());
     }
-    let (_, ledger) = ledgers.entry(key).or_insert_with(|| {
+    let GroupLedger { ledger, reports, .. } = ledgers.entry(key).or_insert_with(|| {
         let mut ledger = Ledger::new(since);
         if let Some(rate) = config.rate.filter(|_| group.permitted.0 > 0) {
             ledger.resume(now, rate, Duration::from_millis(log_time.0.abs_diff(group.permitted.0)));
         }
-        (epoch, ledger)
+        GroupLedger { epoch, ledger, reports: watch::Sender::new(()) }
     });
-    Ok((ledger.request(now, &config, request), config))
+    let response = ledger.request(now, &config, request);
+    reports.send_if_modified(|()| is_new);
+    Ok((response, config, reports.subscribe()))
 }
 
 /// Sends one request to the group's coordinator. Fails as soon as another node takes that role.

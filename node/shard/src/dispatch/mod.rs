@@ -22,7 +22,6 @@ use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Epoch, GroupId, NodeId, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ConsumerId, Departure, Holder, OffsetRange, REDELIVERED_MAX, Verdict};
 use weft_cluster_events::pending::LastErrors;
-use weft_cluster_events::permits::Ledger;
 use weft_cluster_events::rejections;
 
 use bytes::Bytes;
@@ -66,8 +65,8 @@ pub(super) struct Dispatchers {
     /// The last dispatch number. A process leads an epoch at most once, so (epoch, dispatch number) identifies a
     /// dispatch uniquely.
     begun: AtomicU32,
-    /// The groups whose limits this shard coordinates, each with the epoch of its ledger.
-    ledgers: Mutex<BTreeMap<(TopicId, GroupId), (Epoch, Ledger)>>,
+    /// The groups whose limits this shard coordinates.
+    ledgers: Mutex<BTreeMap<(TopicId, GroupId), coordinator::GroupLedger>>,
     /// Numbers this shard's requests for permits.
     permit_requests: AtomicU64,
     /// Held while dead-letter copies are proposed.
