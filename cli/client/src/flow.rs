@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
 use weft_sdk::{EventsWay, FlowPrediction, GroupFlow};
+
+/// The topics that are queried at a time.
+const REQUESTS_MAX: usize = 32;
 
 pub async fn run(
     topic: Option<&str>,
@@ -20,9 +24,11 @@ pub async fn run(
         Some(topic) => vec![topic.to_owned()],
         None => client.topics().list().await?.into_iter().map(|topic| topic.name).collect(),
     };
+    let groups = client.groups();
+    let requests = futures::stream::iter(&topics).map(|topic| groups.flow(topic, group, within));
+    let responses: Vec<_> = requests.buffered(REQUESTS_MAX).try_collect().await?;
     let mut flows = Vec::new();
-    for topic in topics {
-        let groups = client.groups().flow(&topic, group, within).await?;
+    for (topic, groups) in topics.iter().zip(responses) {
         flows.extend(groups.into_iter().map(|flow| (topic.clone(), flow)));
     }
     if output.json {

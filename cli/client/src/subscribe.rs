@@ -173,7 +173,8 @@ async fn consume(
             biased;
             () = &mut stop => break,
             delivery = owners.wait(consumer.next()) => delivery??,
-            () = tokio::time::sleep(IDLE_FLUSH_DELAY), if output.is_dirty() => { ack(&mut handled, output).await?; continue; }
+            // The next event of a key comes only after this ack.
+            () = std::future::ready(()), if !handled.is_empty() => { ack(&mut handled, output).await?; continue; }
         };
         let partition = delivery.partition;
         let offset = delivery.offset;

@@ -9,10 +9,37 @@ use weft_proto::v1::{self, ConfigureServiceRequest, ConfigureTopicRequest};
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, StartAt};
 
-use super::plan::{Change, Plan};
+use super::plan::{Action, Change, Plan};
+use super::resource::TOPICS;
 
-/// Makes one change of a plan.
-pub(super) async fn change(client: &Client, plan: &Plan, change: &Change) -> Result<(), Failure> {
+/// The topics that are created at a time.
+const CREATIONS_MAX: usize = 64;
+
+/// Makes a plan's changes until one fails, and passes each that was made to `on_made`, in the plan's order.
+pub(super) async fn all<'p>(
+    client: &Client,
+    plan: &'p Plan,
+    mut on_made: impl FnMut(&'p Change),
+) -> Result<(), Failure> {
+    // New topics do not depend on each other, and each waits for its partitions' leaders.
+    let creates_topic = |change: &Change| change.action == Action::Create && change.object.kind == TOPICS;
+    for independent in plan.changes.chunk_by(|one, next| creates_topic(one) && creates_topic(next)) {
+        for changes in independent.chunks(CREATIONS_MAX) {
+            let requests: Vec<_> = changes.iter().map(|change| make(client, plan, change)).collect();
+            let mut outcome = Ok(());
+            for (change, result) in changes.iter().zip(futures::future::join_all(requests).await) {
+                match result {
+                    Ok(()) => on_made(change),
+                    Err(failure) => outcome = outcome.and(Err(failure.context(&change.object.to_string()))),
+                }
+            }
+            outcome?;
+        }
+    }
+    Ok(())
+}
+
+async fn make(client: &Client, plan: &Plan, change: &Change) -> Result<(), Failure> {
     let client = client.in_namespace(&change.object.namespace);
     for command in &change.commands {
         Box::pin(send(&client, plan, command.clone())).await?;

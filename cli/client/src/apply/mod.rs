@@ -90,21 +90,18 @@ pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut 
 
     // A plan with deletions is shown before it is executed. A closed pipe is reported last, so that it cannot interrupt changes.
     let mut printed = if args.prune { print_changes(&plan.changes, &plan.warnings, output) } else { Ok(()) };
-    let mut done = 0;
-    let mut outcome = Ok(());
-    for change in &plan.changes {
-        if !args.dry_run
-            && let Err(failure) = execute::change(&client, &plan, change).await
-        {
-            let progress =
-                format!("{done} of {} changes were made; apply the file again to continue", plan.changes.len());
-            outcome = Err(failure.context(&change.object.to_string()).and(&progress));
-            break;
-        }
-        done += 1;
-    }
+    let mut made = Vec::new();
+    let outcome = if args.dry_run {
+        made.extend(&plan.changes);
+        Ok(())
+    } else {
+        execute::all(&client, &plan, |change| made.push(change)).await
+    };
+    let progress =
+        format!("{} of {} changes were made; apply the file again to continue", made.len(), plan.changes.len());
+    let outcome = outcome.map_err(|failure| failure.and(&progress));
     if !args.prune {
-        printed = print_changes(&plan.changes[..done], &plan.warnings, output);
+        printed = print_changes(made, &plan.warnings, output);
     }
     outcome.and(printed)?;
     output.print_result(&report::to_json(&plan, args.dry_run), report::summary(&plan, args.dry_run, args.prune))
@@ -148,11 +145,15 @@ async fn side_effects(client: &Client, plan: &Plan) -> Result<Vec<String>, Failu
     Ok(found)
 }
 
-fn print_changes(changes: &[Change], warnings: &[String], output: &mut Output) -> Result<(), Failure> {
+fn print_changes<'a>(
+    changes: impl IntoIterator<Item = &'a Change>,
+    warnings: &[String],
+    output: &mut Output,
+) -> Result<(), Failure> {
     if output.json {
         return Ok(());
     }
-    let mut lines = changes.iter().flat_map(report::change_lines);
+    let mut lines = changes.into_iter().flat_map(report::change_lines);
     let printed = lines.try_for_each(|line| output.line(line)).and_then(|()| output.flush());
     for warning in warnings {
         eprintln!("weft: warning: {warning}");

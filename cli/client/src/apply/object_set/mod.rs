@@ -79,11 +79,7 @@ impl ObjectSetPlan {
     /// # Errors
     /// A request failed. A new plan continues with the remaining changes.
     pub async fn execute(&self, client: &Client) -> Result<(), Failure> {
-        for change in &self.plan.changes {
-            execute::change(client, &self.plan, change).await.map_err(|it| it.context(&change.object.to_string()))?;
-            tracing::info!("{}", report::change_lines(change)[0]);
-        }
-        Ok(())
+        execute::all(client, &self.plan, |change| tracing::info!("{}", report::change_lines(change)[0])).await
     }
 }
 
