@@ -70,13 +70,11 @@ async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()>
 /// Marks the events from `from` on as not compacted, so that a repair can take them from a replica that has compacted less. Returns
 /// whether that changed anything.
 ///
-/// It does not go back past deleted tombstones, because no later pass would delete their values.
-pub(super) async fn rewind(replica: &ShardReplica, id: PartitionId, from: Offset) -> bool {
-    let _turn = replica.shared.compacting.lock().await;
+/// The caller holds the compaction lock, and restores any tombstones that were deleted from there on.
+pub(super) fn rewind(replica: &ShardReplica, id: PartitionId, from: Offset) -> bool {
     let mut state = replica.state();
-    let Some(progress) = state.shard.partition(id).map(|partition| *partition.compaction()) else { return false };
-    let from = from.max(progress.tombstones_below);
-    if state.installing || from >= progress.rewritten {
+    let rewritten = state.shard.partition(id).map(|partition| partition.compaction().rewritten);
+    if state.installing || Some(from) >= rewritten {
         return false;
     }
     state.shard.rewritten(id, from);

@@ -70,11 +70,11 @@ impl Segments {
         self.files().map(|files| files.damaged()).unwrap_or_default()
     }
 
-    /// Returns the earlier segments of a damaged segment's partition, in order, for a repair that must replace them too.
-    pub fn preceding(&self, damaged: &DamagedSegment) -> Vec<DamagedSegment> {
+    /// Returns the segments of a damaged segment's partition that begin in `bases`, in order, for a repair that must replace them too.
+    pub fn neighbours(&self, damaged: &DamagedSegment, bases: Range<u64>) -> Vec<DamagedSegment> {
         let Ok(files) = self.files() else { return Vec::new() };
         let all = files.segments_from(damaged.partition, Offset(0)).into_iter();
-        all.take_while(|segment| segment.base.0 < damaged.offsets.start)
+        all.filter(|segment| bases.contains(&segment.base.0))
             .map(|segment| DamagedSegment { offsets: segment.base.0..segment.all().end.0, segment, ..damaged.clone() })
             .collect()
     }

@@ -374,6 +374,35 @@ fn a_compacted_partition_is_repaired_from_a_replica_that_needs_a_snapshot() {
 }
 
 #[test]
+fn a_repair_from_a_replica_that_still_has_the_tombstones_keeps_keys_deleted() {
+    run(Plan { settings: settings(&[("raft.entries_kept", "1")]), ..scrubbed(7345) }, |bench| async move {
+        bench.client.producer(TOPIC).open().await?.send(weft_sdk::tombstone("0")).await?.await?;
+        bench.publish(EVENTS + 1..3 * EVENTS).await;
+        sleep(ms(7_000)).await;
+        bench.inject(Fault::Kill { node: 2, away: ms(40_000) });
+        sleep(ms(3_000)).await;
+        let retention = Retention { compacted: Some(true), tombstones_ms: Some(1_000), ..Retention::default() };
+        bench.client.topics().retention(TOPIC, retention).await?;
+        sleep(ms(9_000)).await;
+        // Only one more compaction follows, so the third replica has every tombstone that is deleted.
+        bench.publish(3 * EVENTS..5 * EVENTS).await;
+        sleep(ms(12_000)).await;
+        let (kept, error) = bench.read(0).await;
+        assert!(kept.starts_with(&[2, 4, 6]) && !kept.contains(&EVENTS), "{kept:?} {error:?}");
+
+        (0..2).for_each(|node| bench.corrupt(node, 4));
+        let is_healthy = async || bench.client.cluster().status().await.ok().filter(|it| it.healthy);
+        eventually("all replicas are repaired and in sync", is_healthy).await;
+        for node in 0..3 {
+            let is_compacted = async || bench.copies(node).iter().all(|it| it.0 != 0).then_some(());
+            eventually("the deleted key is gone again", is_compacted).await;
+        }
+        bench.expect_repaired(kept.into_iter()).await;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_lost_range_is_named_and_its_acceptance_keeps_the_rest() {
     run(scrubbed(7361), |bench| async move {
         for node in 0..3 {

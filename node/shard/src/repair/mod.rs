@@ -1,8 +1,9 @@
 //! Repairs damaged segments from the intact batches of all replicas. See docs/adr/030-range-repair.md.
 //!
-//! `source` serves a node's copy of a range, `search` finds a usable copy, `reads` serves readers from it, and `loss` handles a range
-//! without one. This file has the task that replaces the segments, one at a time.
+//! `source` serves a node's copy of a range, `search` finds a usable copy, `reads` serves readers from it, `align` takes copies that
+//! are compacted differently, and `loss` handles a range without one. This file has the task that replaces the segments.
 
+mod align;
 mod loss;
 mod reads;
 mod search;
@@ -11,7 +12,6 @@ mod source;
 use std::io;
 use std::time::Duration;
 
-use weft_cluster_base::ids::Offset;
 use weft_cluster_membership::range_repair::{MissingCause, MissingRange, RepairFailure};
 use weft_storage::{DamagedSegment, SegmentReplacement};
 
@@ -20,8 +20,8 @@ pub(super) use reads::{loss_of, lost_events, missing_range, unreadable};
 use search::{RangeSearch, Trust};
 pub(super) use source::serve;
 
+use super::ShardManager;
 use super::replica::ShardReplica;
-use super::{ShardManager, compaction};
 
 /// The bytes of batches that are requested and written at a time.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
@@ -62,12 +62,7 @@ async fn repair_replica(replica: &ShardReplica) {
         let DamagedSegment { partition, reason, .. } = &segment;
         let repaired = match repair(replica, &segment).await {
             Err(RepairError::Missing(missing)) if missing.cause == MissingCause::Incompatible => {
-                // Waiting for the source to compact could deadlock: it may need a snapshot with this segment first.
-                if compaction::rewind(replica, *partition, Offset(segment.offsets.start)).await {
-                    repair(replica, &segment).await
-                } else {
-                    adopt_compaction(replica, &segment, missing).await
-                }
+                align::repair(replica, &segment, missing).await
             }
             repaired => repaired,
         };
@@ -111,45 +106,6 @@ async fn repair(replica: &ShardReplica, segment: &DamagedSegment) -> Result<(), 
     install(replica, segment, assemble(replica, segment, Trust::Compatible).await?);
     replica.shared.keys.forget(segment.partition);
     replica.shared.cache.forget(segment.partition);
-    Ok(())
-}
-
-/// Replaces the segment and all earlier ones with copies that are compacted further.
-///
-/// Damage stops a replica's compaction, while its peers go on to delete tombstones. Their copies are safe only once the values that
-/// those tombstones deleted are gone here too, so the oldest segment comes first.
-async fn adopt_compaction(
-    replica: &ShardReplica,
-    segment: &DamagedSegment,
-    missing: MissingRange,
-) -> Result<(), RepairError> {
-    let partition = segment.partition;
-    let local = source::progress(&replica.state().shard, partition);
-    if local.tombstones_below <= local.rewritten {
-        return Err(RepairError::Missing(missing));
-    }
-    let trust = Trust::CompactedTo(local.tombstones_below);
-    // The segment has a copy, so a rebuild may still repair it.
-    let incompatible = |range| RepairError::Missing(MissingRange { cause: MissingCause::Incompatible, ..range });
-    let probe = RangeSearch { trust, ..RangeSearch::compatible(replica, partition, 1) };
-    for lacked in segment.failure.iter().map(|failure| &failure.missing).chain([&missing]) {
-        probe.find(lacked.offsets.clone()).await.map_err(incompatible)?;
-    }
-
-    let _turn = replica.shared.compacting.lock().await;
-    let snapshots = replica.segments.snapshots();
-    for next in replica.segments.preceding(segment).iter().chain([segment]) {
-        let replacement = assemble(replica, next, trust).await.map_err(|error| match error {
-            RepairError::Missing(range) => incompatible(range),
-            RepairError::Disk(_) => error,
-        })?;
-        // A snapshot may have brought back the earlier values.
-        if replica.segments.snapshots() != snapshots || !install(replica, next, replacement) {
-            break;
-        }
-        replica.shared.keys.forget(partition);
-        replica.shared.cache.forget(partition);
-    }
     Ok(())
 }
 

@@ -33,6 +33,8 @@ pub(super) enum Trust {
     /// Like `Compatible`, as if this replica had compacted up to this offset. The caller must have taken all earlier events of the
     /// partition with the same trust.
     CompactedTo(u64),
+    /// Like `Compatible`, as if this replica had never compacted. The caller must have taken all later tombstones with the same trust.
+    Uncompacted,
 }
 
 /// The parameters of a search in one partition.
@@ -130,7 +132,9 @@ impl<'a> RangeSearch<'a> {
     async fn adopt(self, range: FetchedRange, offsets: &Range<u64>, node: NodeId) -> Result<FoundPiece, MissingCause> {
         let source = match self.trust {
             Trust::Any => None,
-            Trust::Compatible | Trust::CompactedTo(_) => Some(range.source.ok_or(MissingCause::Unproven)?),
+            Trust::Compatible | Trust::CompactedTo(_) | Trust::Uncompacted => {
+                Some(range.source.ok_or(MissingCause::Unproven)?)
+            }
         };
         let aborted = source.as_ref().map_or(&[][..], |source| &source.aborted);
         let piece = cut(range.batches, offsets, aborted).map_err(unavailable)?;
@@ -164,8 +168,10 @@ impl<'a> RangeSearch<'a> {
             stable: source.stable_offset,
         };
         let mut local = self.with_state(|state| source::progress(state, self.partition));
-        if let Trust::CompactedTo(offset) = self.trust {
-            local.rewritten = local.rewritten.max(offset);
+        match self.trust {
+            Trust::CompactedTo(offset) => local.rewritten = local.rewritten.max(offset),
+            Trust::Uncompacted => local = CopyProgress { rewritten: 0, tombstones_below: 0, ..local },
+            Trust::Any | Trust::Compatible => {}
         }
         if local.accepts(&theirs, &offsets) { Ok(()) } else { Err(MissingCause::Incompatible) }
     }
