@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
+#[cfg(test)]
+pub(crate) use self::tests::thread_cpu_ns;
 
 /// A stage in the processing of a publish or a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +98,10 @@ pub(crate) fn is_enabled() -> bool {
 }
 
 /// Returns the CPU time of this thread, in nanoseconds.
+#[cfg(not(test))]
 pub(crate) fn thread_cpu_ns() -> u64 {
+    use rustix::time::{ClockId, clock_gettime};
+
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default().as_nanos() as u64
 }
 
@@ -146,30 +150,35 @@ impl<F: Future> Future for Staged<F> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    /// Keeps this thread busy for `time` of CPU time.
-    fn work(time: Duration) {
-        let clock = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("it is not negative");
-        let end = clock() + time;
-        while clock() < end {}
+    thread_local! {
+        /// Replaces the thread's CPU clock, which can jump on a virtual machine.
+        static CPU_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    }
+
+    pub(crate) fn thread_cpu_ns() -> u64 {
+        CPU_TIME.get().as_nanos() as u64
+    }
+
+    /// Advances this thread's CPU clock.
+    pub(crate) fn work(time: Duration) {
+        CPU_TIME.set(CPU_TIME.get() + time);
     }
 
     #[test]
-    fn a_stage_within_another_is_taken_out_of_it_and_sleep_counts_for_none() {
+    fn a_stage_within_another_is_taken_out_of_it() {
         let ms = Duration::from_millis;
         assert!(Stage::ALL.iter().enumerate().all(|(index, (stage, _))| *stage as usize == index));
         enable();
         Stage::Receipt.run(|| {
             work(ms(2));
             Stage::Instance.run(|| work(ms(100)));
-            std::thread::sleep(ms(100));
             work(ms(2));
         });
         work(ms(100));
         let of = |wanted| spent().find(|(name, _)| *name == wanted).expect("it is a stage").1;
-        assert!((ms(4)..ms(100)).contains(&of("receipt")), "{:?}", of("receipt"));
-        assert!((ms(100)..ms(200)).contains(&of("instance")), "{:?}", of("instance"));
+        assert_eq!([of("receipt"), of("instance")], [ms(4), ms(100)]);
     }
 }

@@ -22,17 +22,16 @@ pub fn busiest() -> Vec<(&'static str, Duration)> {
 }
 
 /// Makes a task record its CPU time, if measuring is enabled.
-pub(crate) fn measure(name: &'static str, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-    if stage::is_enabled() { measure_with(stage::thread_cpu_ns, name, task) } else { task }
-}
-
-fn measure_with(cpu_ns: fn() -> u64, name: &'static str, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+pub(crate) fn measure(name: &'static str, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+    if !stage::is_enabled() {
+        return task;
+    }
     let most = BUSIEST.lock().entry(name).or_default().clone();
     let mut spent = 0;
     Box::pin(poll_fn(move |cx| {
-        let before = cpu_ns();
+        let before = stage::thread_cpu_ns();
         let polled = task.as_mut().poll(cx);
-        spent += cpu_ns().saturating_sub(before);
+        spent += stage::thread_cpu_ns().saturating_sub(before);
         most.fetch_max(spent, Ordering::Relaxed);
         polled
     }))
@@ -42,26 +41,19 @@ fn measure_with(cpu_ns: fn() -> u64, name: &'static str, mut task: BoxFuture<'st
 mod tests {
     use super::*;
 
-    static CPU_NS: AtomicU64 = AtomicU64::new(0);
-
-    fn spend(ms: u64) {
-        CPU_NS.fetch_add(ms * 1_000_000, Ordering::Relaxed);
-    }
-
     /// Uses `ms` of CPU time in each of two polls.
     async fn work(ms: u64) {
         for _ in 0..2 {
-            spend(ms);
+            stage::tests::work(Duration::from_millis(ms));
             tokio::task::yield_now().await;
         }
     }
 
     #[tokio::test]
     async fn reports_the_busiest_task_of_a_name_and_not_their_sum() {
+        stage::enable();
         for ms in [20, 30, 20] {
-            let task = measure_with(|| CPU_NS.load(Ordering::Relaxed), "some work", Box::pin(work(ms)));
-            spend(1_000);
-            task.await;
+            measure("some work", Box::pin(work(ms))).await;
         }
         let (_, most) = busiest().into_iter().find(|(name, _)| *name == "some work").expect("it has run");
         assert_eq!(most, Duration::from_millis(60));
