@@ -203,7 +203,8 @@ pub(super) async fn establish(
             let (mut send, receive) = open_stream(&connection, Lane::Control, &[KIND_HELLO, Lane::Control as u8])
                 .await
                 .ok_or_else(|| close_without_hello(&connection))?;
-            write_hello(inner, &mut send).await.ok_or_else(|| close_without_hello(&connection))?;
+            let member = inner.members.lock().get(&connection.remote_address()).cloned().unwrap_or_default();
+            write_hello(inner, &mut send, member).await.ok_or_else(|| close_without_hello(&connection))?;
             let hello = read_hello(receive).await;
             match hello {
                 Ok(hello) => Ok((hello, send)),
@@ -291,12 +292,15 @@ async fn shake_hands(inner: &Arc<Inner>, incoming: quinn::Incoming, path: Path) 
         connection.close(refusal.code(), refusal.reason().as_bytes());
         refusal.reason().to_owned()
     };
+    if hello::is_foreign(inner.cluster(), &hello) && hello.dialled_member == inner.me.name {
+        inner.claimant.send_replace(hello.cluster_id);
+    }
     let peer = check(inner, &connection, &hello).map_err(refuse)?;
     let link = Arc::new(Link::new(connection.clone(), peer, hello.cluster_id, false, path, inner));
     record_hello_clock(inner, &link, &hello, deadline);
     inner.announce().await;
     inner.register(link).await.map_err(refuse)?;
-    let _ = timeout(inner.config.handshake_timeout, write_hello(inner, &mut send)).await;
+    let _ = timeout(inner.config.handshake_timeout, write_hello(inner, &mut send, String::new())).await;
     let _ = send.finish();
     Ok(())
 }
@@ -319,10 +323,11 @@ fn check(inner: &Inner, connection: &Connection, hello: &Hello) -> Result<Peer, 
     )
 }
 
-async fn write_hello(inner: &Inner, send: &mut SendStream) -> Option<()> {
+async fn write_hello(inner: &Inner, send: &mut SendStream, dialled_member: String) -> Option<()> {
     let lineage = Some(inner.ledger.lineage.to_wire());
     let hello =
-        Hello { wall_ms: inner.wall_ms(), lineage, ..hello::local_hello(&inner.me, inner.cluster()) }.encode_to_vec();
+        Hello { wall_ms: inner.wall_ms(), lineage, dialled_member, ..hello::local_hello(&inner.me, inner.cluster()) }
+            .encode_to_vec();
     let length = u32::try_from(hello.len()).ok()?.to_be_bytes();
     send.write_all_chunks(&mut [length.to_vec().into(), hello.into()]).await.ok()
 }

@@ -35,6 +35,7 @@ pub(super) fn local_hello(me: &LocalNode, cluster: u64) -> Hello {
         start: me.start,
         edge: me.edge,
         lineage: None,
+        dialled_member: String::new(),
     }
 }
 

@@ -308,6 +308,10 @@ struct Inner {
     reasons: Mutex<BTreeSet<String>>,
     /// The address and rejection reason of the last dialled node that belongs to another cluster.
     foreign: Mutex<Option<String>>,
+    /// The names of the other registered nodes, by their peer addresses.
+    members: Mutex<BTreeMap<SocketAddr, String>>,
+    /// The last other cluster that has dialled this node as one of its members.
+    claimant: watch::Sender<u64>,
     /// Cancelled by `close`, so that the end of the endpoint is not treated as a failure.
     closing: CancellationToken,
 }
@@ -385,6 +389,8 @@ impl Links {
             rng,
             reasons: Mutex::default(),
             foreign: Mutex::default(),
+            members: Mutex::default(),
+            claimant: watch::Sender::new(0),
             closing: CancellationToken::new(),
         });
         tasks.spawn_vital("link accept", dial::accept(inner.clone()));
@@ -546,6 +552,19 @@ impl Links {
     /// Resolves with the reason once a peer rejects this node because its data directory is an old copy.
     pub async fn wait_until_outdated(&self) -> String {
         self.inner.ledger.wait_until_outdated().await
+    }
+
+    /// Sets the names of the other registered nodes, by their peer addresses. A dial tells the node there whom it expects.
+    pub fn set_members(&self, members: BTreeMap<SocketAddr, String>) {
+        *self.inner.members.lock() = members;
+    }
+
+    /// Resolves with the ID of the next other cluster that dials this node as its member, by name and address.
+    pub async fn wait_until_claimed(&self) -> u64 {
+        let mut claimant = self.inner.claimant.subscribe();
+        // This node holds the sender.
+        let _ = claimant.changed().await;
+        *claimant.borrow()
     }
 
     /// Describes the last dialled node that belongs to another cluster, if any.

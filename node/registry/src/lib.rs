@@ -97,10 +97,12 @@ struct HandleState {
     group: watch::Sender<Option<RaftReplica>>,
     leader: watch::Sender<Option<NodeId>>,
     view: watch::Sender<Arc<ClusterView>>,
-    /// The reason why this node is not ready yet. Permanently `None` once it has caught up with its cluster.
+    /// The reason why this node is not ready yet. `None` once it has caught up with its cluster, unless it withdraws.
     not_ready_reason: watch::Sender<Option<String>>,
     /// Whether the data directory is known to belong to the seeds' cluster, or there are no seeds to check it against.
     cluster_verified: watch::Sender<bool>,
+    /// Whether this node has stopped serving clients until it restarts.
+    withdrawn: watch::Sender<bool>,
     turn: AtomicUsize,
     /// The next command ID. It starts at a number that is unique to this start of the node.
     command_ids: AtomicU64,
@@ -143,6 +145,7 @@ impl RegistryHandle {
                 not_ready_reason: watch::Sender::new(Some("this node has just started".into())),
                 // A node without a cluster cannot be in the wrong one.
                 cluster_verified: watch::Sender::new(identity.cluster.is_none()),
+                withdrawn: watch::Sender::new(false),
                 turn: AtomicUsize::new(0),
                 command_ids,
                 credential_expiries: watch::Sender::default(),
@@ -247,10 +250,21 @@ impl RegistryHandle {
         self.inner.cluster_verified.send_replace(true);
     }
 
-    /// Updates the reason why this node is not ready. Does nothing once it has caught up.
+    /// Stops serving until the process ends: requests get `NOT_READY` with `reason`, and clients leave as from an isolated node.
+    pub fn withdraw(&self, reason: String) {
+        self.inner.withdrawn.send_replace(true);
+        self.inner.not_ready_reason.send_replace(Some(reason));
+    }
+
+    /// Whether [`Self::withdraw`] was called.
+    pub fn is_withdrawn(&self) -> bool {
+        *self.inner.withdrawn.borrow()
+    }
+
+    /// Updates the reason why this node is not ready. Does nothing once it has caught up or withdrawn.
     pub fn set_not_ready_reason(&self, reason: impl Into<String>) {
         self.inner.not_ready_reason.send_if_modified(|awaited| {
-            awaited.as_mut().is_some_and(|awaited| {
+            awaited.as_mut().filter(|_| !self.is_withdrawn()).is_some_and(|awaited| {
                 *awaited = reason.into();
                 true
             })

@@ -41,6 +41,7 @@ pub async fn compose(
     let mut group = inner.group.subscribe();
     let mut hint = inner.leader.subscribe();
     let mut placed = inner.cluster_verified.subscribe();
+    let mut withdrawn = inner.withdrawn.subscribe();
     let mut ends = inner.credential_expiries.subscribe();
     let mut reported = inner.reported_members.subscribe();
     let mut health = inner.health.subscribe();
@@ -79,7 +80,8 @@ pub async fn compose(
         // An edge node has no links to most members, so it only knows their state while it follows a node.
         let is_uninformed =
             source.borrow_and_update().0.is_none() && inner.links.me().edge && view.registry.applied().is_some();
-        let isolated_in = isolation.update(view.has_majority() && !is_uninformed, &mut view);
+        let is_withdrawn = *withdrawn.borrow_and_update();
+        let isolated_in = isolation.update(view.has_majority() && !is_uninformed && !is_withdrawn, &mut view);
         inner.credential_expiries.send_if_modified(|ends| {
             *ends = ends.split_off(&view.as_of);
             false
@@ -91,7 +93,7 @@ pub async fn compose(
         }
         if view.settled() && *placed.borrow_and_update() && !needs_migration(&view.registry) {
             has_started |= view.report_of(view.me).is_some_and(|report| !report.is_starting);
-            inner.not_ready_reason.send_if_modified(|awaited| awaited.take().is_some());
+            inner.not_ready_reason.send_if_modified(|awaited| awaited.take_if(|_| !registry.is_withdrawn()).is_some());
         }
         inner.view.send_replace(Arc::new(view));
         let led = async {
@@ -120,6 +122,7 @@ pub async fn compose(
             changed = group.changed() => changed,
             changed = hint.changed() => changed,
             changed = placed.changed() => changed,
+            changed = withdrawn.changed() => changed,
             changed = ends.changed() => changed,
             () = led => Ok(()),
             () = ended => Ok(()),

@@ -27,7 +27,7 @@ use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 use weft_registry::unsupported_level_message;
 
-use super::{Context, edges, migration, old_copy};
+use super::{Context, edges, migration, old_copy, second_cluster};
 use crate::gossip::seeds::ADDRESSES_MAX;
 
 /// How long a restarted member looks for another node of its cluster before it continues alone.
@@ -54,6 +54,7 @@ pub(super) async fn run(context: Arc<Context>) {
         reason = context.links.wait_until_outdated() => Exit::OldCopy(reason),
         exit = async { exit_for(&context, &become_member(&context).await).await } => exit,
         never = participate_when_accepted(&context) => match never {},
+        never = second_cluster::detect(&context) => match never {},
         reason = detect_unsupported_level(&context) => Exit::TooOld(reason),
         reason = migration::run(&context) => Exit::Other(reason),
         reason = detect_wrong_cluster(&context) => Exit::Other(reason),

@@ -117,10 +117,12 @@ impl Context {
         view.usable(node) && !is_stalled(view, node) && !view.is_stopping(node) && !stops
     }
 
-    /// Passes the starts that the registry records to the links.
+    /// Passes the starts and addresses that the registry records to the links.
     pub(super) fn sync_starts(&self, state: &State) {
-        let others = state.nodes().filter(|node| node.id != self.me.0);
-        self.links.adopt_starts(others.map(|node| (NodeId(node.id), start_of(node))));
+        let others = || state.nodes().filter(|node| node.id != self.me.0);
+        self.links.adopt_starts(others().map(|node| (NodeId(node.id), start_of(node))));
+        let members = others().filter_map(|node| Some((node.peer_address.parse().ok()?, node.name.clone())));
+        self.links.set_members(members.collect());
     }
 
     /// The display name of a node.

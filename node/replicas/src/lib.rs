@@ -42,6 +42,7 @@ pub mod recover;
 mod salvage;
 mod scans;
 mod scrubs;
+mod second_cluster;
 mod stalled_disks;
 mod state_transfers;
 #[cfg(test)]
@@ -208,6 +209,9 @@ impl ReplicaManager {
     /// Returns the reason if this node has not confirmed that it is in the intended cluster, or receives no updates from it.
     pub fn isolation_reason(&self) -> Option<String> {
         let Context { registry, links, .. } = &*self.context;
+        if registry.is_withdrawn() {
+            return registry.check_caught_up().err().map(|error| error.message);
+        }
         let (follows, since) = *registry.source().borrow();
         let is_alone = links.me().edge && follows.is_none() && since.elapsed() >= LINK_MISSING_AFTER;
         let unknown = !registry.is_cluster_verified() || is_alone;

@@ -103,14 +103,22 @@ fn intact_nodes_outlast_a_founder_that_has_started_over() {
         (ms(0), Fault::Join { node: 1 }),
         (ms(0), Fault::Join { node: 2 }),
         (ms(15_000), Fault::Replace { node: 0, away: ms(100) }),
-        (ms(15_000), Fault::PowerLoss { nodes: vec![1], away: ms(6_000) }),
-        (ms(15_000), Fault::PowerLoss { nodes: vec![2], away: ms(8_000) }),
+        (ms(15_000), Fault::PowerLoss { nodes: vec![1], away: ms(9_000) }),
+        (ms(15_000), Fault::PowerLoss { nodes: vec![2], away: ms(11_000) }),
     ];
     let grown = Plan { late: 2, settings: settings(&[("node.seeds", "n1:7401")]), ..plan(94, ms(60_000), faults) };
     run_scenario(grown, |shared| async move {
         let founded = connect(&shared).await.cluster().status().await?;
         shared.phase.send_replace(Phase::Storm);
-        tokio::time::sleep(ms(25_000)).await;
+        tokio::time::sleep(ms(19_500)).await;
+        let founder = shared.connect_pinned(0).await;
+        eventually("n1 serves its own cluster", async || founder.topics().create("split", 1).await.ok()).await;
+        let publish = || founder.publish("split", vec![weft_sdk::event("", "lost")], weft_sdk::Ack::Committed);
+        assert!(publish().await?[0].is_ok());
+        tokio::time::sleep(ms(15_000)).await;
+
+        let accepted = tokio::time::timeout(ms(5_000), publish()).await;
+        assert!(!matches!(&accepted, Ok(Ok(receipts)) if receipts[0].is_ok()), "n1 still stores events");
 
         let intact = shared.connect_pinned(1).await;
         eventually("n2 and n3 commit", async || intact.topics().create("later", 1).await.ok()).await;

@@ -126,6 +126,11 @@ impl State {
         }
     }
 
+    /// Whether the cluster has taken over from another, by a restore or a promotion.
+    pub fn has_restored_history(&self) -> bool {
+        self.history.offset_floor > 0
+    }
+
     /// Gives all future topics a floor, because the lost cluster may have had topics that its backup lacks. Returns the floor.
     pub(super) fn begin_restored_history(&mut self) -> u64 {
         self.history.offset_floor = self.history.offset_floor.max(next_floor(0, self.log_time));
