@@ -74,6 +74,7 @@ async def test_the_reason_of_a_timeout_has_the_handlers_location(cluster: DevClu
     async with weft.connect(cluster.servers, **cluster.options) as client:
         await client.create_topic("slow", partitions=1)
         await client.create_group("slow", "work", max_deliveries=1)
+        await client.create_topic("slow.work.parked", partitions=1)
         async with client.consume("slow", "work", timeout=0.1) as consumer:
             running = asyncio.create_task(consumer.run(fetch))
             await client.publish("slow", "", ack="handled")
