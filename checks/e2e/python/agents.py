@@ -180,7 +180,7 @@ def every_protocol_works_without_plaintext(_):
 def requests_have_the_identity_of_their_agent(_):
     forged = {"weft-principal": "admin", "weft-namespace": "bank", "weft-token": Path("admin.token").read_text().strip()}
     seen = page("/v1/topics", {"authorization": "Bearer of-the-user", "weft-destination": "other:8081", **forged})
-    assert (seen["weft-principal"], seen["authorization"], seen["x-forwarded-proto"]) == ("front", "Bearer of-the-user", "http")
+    assert (seen["weft-principal"], seen["authorization"], seen.get("x-forwarded-proto")) == ("front", "Bearer of-the-user", None)
     assert not {"weft-token", "weft-destination"} & set(seen), seen
 
     admin("topic create orders")

@@ -16,9 +16,10 @@ use weft_proto::v1::{Error, ErrorCode};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 /// The number of headers that the proxy adds to a request.
-const ADDED_HEADERS: usize = 6;
+const ADDED_HEADERS: usize = 7;
 
 /// Rejects a request with a missing or ambiguous host, which the service might interpret differently from this node.
 ///
@@ -41,11 +42,21 @@ pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
     [FORWARDED_FOR, FORWARDED, FORWARDED_PROTO, FORWARDED_HOST].iter().any(|name| headers.contains_key(name))
 }
 
+/// The client of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Client {
+    /// `None` if it is not to be named.
+    pub(super) remote: Option<SocketAddr>,
+    /// A workload with an agent does not know of the proxy, and neither should its server: frameworks change their links for
+    /// `X-Forwarded-Proto`, and nginx stops compressing for `Via`.
+    pub(super) has_agent: bool,
+}
+
 /// Rewrites a client's request headers for the service. `hops` is the number of passes through Weft, including this
 /// one. `switches` is true for a protocol upgrade.
 pub(super) fn to_service(
     head: request::Parts,
-    remote: Option<SocketAddr>,
+    client: Client,
     forwarding: &ForwardingCache,
     hops: u32,
     switches: bool,
@@ -66,27 +77,15 @@ pub(super) fn to_service(
     let is_encrypted = extensions.get() == Some(&Scheme::HTTPS);
     let scheme = if is_encrypted { "https" } else { uri.scheme_str().unwrap_or("http") };
     let host = headers.get(HOST).cloned();
-    if let Some(values) = remote.and_then(|remote| forwarding.values(remote.ip(), host.as_ref(), scheme)) {
+    if let Some(values) = client.remote.and_then(|remote| forwarding.values(remote.ip(), host.as_ref(), scheme)) {
         add(&mut headers, FORWARDED_FOR, values.address);
-        add(&mut headers, FORWARDED, values.forwarded);
+        if !client.has_agent {
+            add(&mut headers, FORWARDED, values.forwarded);
+        }
     }
-    // Keep the values set by a load balancer in front of the node.
-    if let Some(host) = host {
-        headers.entry(FORWARDED_HOST).or_insert(host);
+    if !client.has_agent {
+        describe_proxy(&mut headers, host, scheme, version);
     }
-    let scheme = match scheme {
-        "http" => Ok(const { HeaderValue::from_static("http") }),
-        "https" => Ok(const { HeaderValue::from_static("https") }),
-        scheme => HeaderValue::from_str(scheme),
-    };
-    if let Ok(scheme) = scheme {
-        headers.entry(FORWARDED_PROTO).or_insert(scheme);
-    }
-    let via = match version {
-        Version::HTTP_2 => const { HeaderValue::from_static("2 weft") },
-        _ => const { HeaderValue::from_static("1.1 weft") },
-    };
-    add(&mut headers, VIA, via);
     headers.insert(hops::NAME, hops::write(hops));
     let path = uri.path_and_query().map(|path| Uri::from(path.clone()));
     let mut request = http::Request::new(());
@@ -96,6 +95,31 @@ pub(super) fn to_service(
         request.extensions_mut().insert(target.clone());
     }
     HttpRequest(request)
+}
+
+/// Adds the headers that name this proxy and what its client has dialled. Those of a load balancer in front of the node stay.
+fn describe_proxy(headers: &mut HeaderMap, host: Option<HeaderValue>, scheme: &str, version: Version) {
+    let scheme = match scheme {
+        "http" => Ok(const { HeaderValue::from_static("http") }),
+        "https" => Ok(const { HeaderValue::from_static("https") }),
+        scheme => HeaderValue::from_str(scheme),
+    };
+    if let (Entry::Vacant(entry), Ok(scheme)) = (headers.entry(FORWARDED_PROTO), scheme) {
+        entry.insert(scheme);
+        // Tomcat takes the scheme's default port otherwise.
+        let port = host.as_ref().and_then(|host| host.to_str().ok()?.rsplit_once(':')?.1.parse::<u16>().ok());
+        if let Some(port) = port {
+            headers.entry(FORWARDED_PORT).or_insert_with(|| port.into());
+        }
+    }
+    if let Some(host) = host {
+        headers.entry(FORWARDED_HOST).or_insert(host);
+    }
+    let via = match version {
+        Version::HTTP_2 => const { HeaderValue::from_static("2 weft") },
+        _ => const { HeaderValue::from_static("1.1 weft") },
+    };
+    add(headers, VIA, via);
 }
 
 /// Appends `value` to the comma-separated list in the header `name`.
@@ -144,8 +168,8 @@ mod tests {
             .header("via", "1.1 edge")
             .header("accept", "*/*");
         let (head, ()) = request.body(()).expect("a head").into_parts();
-        let HttpRequest(sent) =
-            to_service(head, Some(([203, 0, 113, 9], 555).into()), &ForwardingCache::default(), 2, false);
+        let client = Client { remote: Some(([203, 0, 113, 9], 555).into()), has_agent: false };
+        let HttpRequest(sent) = to_service(head, client, &ForwardingCache::default(), 2, false);
         assert_eq!(sent.uri(), "/cart?x=1");
         let mut headers: Vec<String> =
             sent.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().expect("text"))).collect();
@@ -181,7 +205,19 @@ mod tests {
     #[test]
     fn tls_request_is_forwarded_as_https() {
         let request = Request::builder().uri("/cart").extension(Scheme::HTTPS).body(()).expect("a head");
-        let HttpRequest(sent) = to_service(request.into_parts().0, None, &ForwardingCache::default(), 1, false);
+        let client = Client { remote: None, has_agent: false };
+        let HttpRequest(sent) = to_service(request.into_parts().0, client, &ForwardingCache::default(), 1, false);
         assert_eq!(sent.headers()[FORWARDED_PROTO], "https");
+    }
+
+    #[test]
+    fn a_server_gets_the_port_with_the_scheme_or_neither() {
+        let sent = |has_agent| {
+            let request = Request::builder().uri("/").header(HOST, "orders:8080").body(()).expect("a head");
+            let client = Client { remote: Some(([203, 0, 113, 9], 555).into()), has_agent };
+            to_service(request.into_parts().0, client, &ForwardingCache::default(), 1, false).0
+        };
+        assert_eq!(sent(false).headers()[FORWARDED_PORT], "8080");
+        assert_eq!(Vec::from_iter(sent(true).headers().keys()), ["host", "x-forwarded-for", "weft-hops"]);
     }
 }

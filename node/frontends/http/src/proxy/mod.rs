@@ -112,8 +112,8 @@ impl Proxy {
         let interim = head.extensions.remove::<InterimResponses>();
         // A server that trusts a number of proxies would take the last of them for the visitor.
         let is_transparent = found.is_implicit && caller.has_agent && head::is_forwarded(&head.headers);
-        let remote = if is_transparent { None } else { caller.remote };
-        let mut head = head::to_service(head, remote, forwarding, options.hops + 1, pending_upgrade.is_some());
+        let client = head::Client { remote: caller.remote.filter(|_| !is_transparent), has_agent: caller.has_agent };
+        let mut head = head::to_service(head, client, forwarding, options.hops + 1, pending_upgrade.is_some());
         if found.is_external {
             weft_mesh::remove_origin_headers(head.0.headers_mut());
         }
