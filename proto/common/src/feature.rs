@@ -166,4 +166,6 @@ features! {
     ReadOnlyRestores = 7,
     /// Event IDs and producer names belong to their publisher, and the registry rejects closing a path that stays public.
     TenantScopes = 7,
+    /// The name of a Kubernetes Service's port does not select its protocol.
+    UndeclaredPorts = 7,
 }

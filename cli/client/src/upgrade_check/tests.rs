@@ -321,7 +321,7 @@ fn names_the_services_whose_calls_change() {
     let route = HeaderRoute { subset: Some(Subset { metadata: metadata("v=2") }), ..HeaderRoute::default() };
     let canary = Policy { header_routes: vec![route], ..Policy::default() };
     let plain = Policy::default;
-    let cases: [(&str, Policy, &[&str], &[&str]); 12] = [
+    let cases: [(&str, Policy, &[&str], &[&str]); 13] = [
         ("pay", window(""), &[], &["idempotency callers"]),
         ("pay", window("sub"), &[], &[]),
         ("http:pay", window("sub"), &[], &["idempotent methods"]),
@@ -337,6 +337,12 @@ fn names_the_services_whose_calls_change() {
             plain(),
             &["weft.grants=true weft.dev/kubernetes=shop/db"],
             &["closed ports", "Kubernetes Services"],
+        ),
+        (
+            "http:cart",
+            plain(),
+            &["weft.addresses=10.0.0.7:80 weft.dev/kubernetes=shop/cart"],
+            &["closed ports", "Kubernetes Services", "undeclared ports"],
         ),
         ("tcp:db", plain(), &["weft.dev/kubernetes=shop/db"], &["Kubernetes Services"]),
     ];

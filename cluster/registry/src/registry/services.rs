@@ -6,6 +6,7 @@ mod configure;
 mod declaration;
 mod destinations;
 mod draining;
+mod per_request;
 mod policies;
 
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::{Service as RegisteredService, State};
+use weft_cluster_registry::registry::{Service as RegisteredService, State, names};
 use weft_proto::internal::v1::{
     ConfigureService, DeclareService, InstanceRecord, PutInstance, ServiceDeclaration, ServiceRecord,
 };
@@ -105,10 +105,9 @@ impl DesiredState {
         }
         let declarations = tenancy.registered.services_all().flat_map(|service| &service.record().declaration);
         let members: BTreeSet<&String> = declarations.filter(|it| is_member(it)).flat_map(|it| &it.origins).collect();
-        let mut port_names = PortNames::by_origin(tenancy.registered);
 
         let mut wanted = DesiredState::default();
-        let mut offers = Vec::new();
+        let mut sources = Vec::new();
         for service in services {
             let namespace = text(&service.metadata.namespace);
             let name = text(&service.metadata.name);
@@ -116,14 +115,16 @@ impl DesiredState {
             let origin = format!("{namespace}/{name}");
             let has_agents =
                 !excludes_agents(service) && (members.contains(&origin) || agents.are_behind(namespace, slices));
-            if !has_agents && !is_annotated(service) {
-                continue;
+            if has_agents || is_annotated(service) {
+                sources.push(Source { service, slices, has_agents });
             }
-            let source = Source { service, slices, has_agents };
-            match ServiceOffer::of(service, has_agents, &port_names.remove(origin.as_str()).unwrap_or_default()) {
-                Ok(own) => offers.extend(own.into_iter().map(|offer| (offer, source))),
-                Err(fault) => drop(wanted.faults.insert(origin, fault)),
-            }
+        }
+        let mut offers = wanted.offers(&sources, tenancy.registered, &BTreeSet::new());
+        // A closed port's server may rely on `weft-principal`, which the callers of another Service could forge over TCP.
+        let proxied = offers.iter().filter(|(offer, _)| !offer.names[0].starts_with(names::TCP));
+        let proxied = BTreeSet::from_iter(proxied.flat_map(|(offer, source)| source.closed_endpoints(offer, agents)));
+        if !proxied.is_empty() {
+            offers = wanted.offers(&sources, tenancy.registered, &proxied);
         }
         // An implicit service must not take a name from an annotation.
         offers.sort_by_key(|(offer, _)| offer.implicit_port.is_some());
@@ -156,6 +157,30 @@ impl DesiredState {
             }
         }
         wanted
+    }
+
+    /// Returns the offers of all valid Services, and records the faults of the others. `proxied` has endpoints that get requests.
+    fn offers<'a>(
+        &mut self,
+        sources: &[Source<'a>],
+        registered: &State,
+        proxied: &BTreeSet<SocketAddr>,
+    ) -> Vec<(ServiceOffer<'a>, Source<'a>)> {
+        let mut port_names = PortNames::by_origin(registered);
+        let mut offers = Vec::new();
+        for source in sources {
+            let origin = source.origin();
+            let port_names = port_names.remove(origin.as_str()).unwrap_or_default();
+            let is_proxied = |port: &str| {
+                let endpoints = || endpoints::of_port(source.service, source.slices, port);
+                !proxied.is_empty() && endpoints().iter().any(|endpoint| proxied.contains(&endpoint.address))
+            };
+            match ServiceOffer::of(source.service, source.has_agents, &port_names, registered, &is_proxied) {
+                Ok(own) => offers.extend(own.into_iter().map(|offer| (offer, *source))),
+                Err(fault) => drop(self.faults.insert(origin, fault)),
+            }
+        }
+        offers
     }
 
     /// Adds the services and instances of one port of a Service.

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use weft_cluster_base::Feature;
 use weft_cluster_registry::access::SERVICE_ACCOUNT;
-use weft_cluster_registry::registry::names;
+use weft_cluster_registry::registry::{State, names};
 use weft_declarative::{ServiceConfig, nearest_key};
 use weft_proto::internal::v1::PutInstance;
 
@@ -39,7 +40,7 @@ pub(super) struct ServiceOffer<'a> {
 }
 
 impl<'a> ServiceOffer<'a> {
-    /// Returns the named offers, followed by the implicit ones if the Service `has_agents`.
+    /// Returns the named offers, followed by the implicit ones if the Service `has_agents`. `is_proxied_elsewhere` takes a port's name.
     ///
     /// # Errors
     /// Names the invalid annotation and its valid values. Errors in settings are left to [`Self::settings`].
@@ -47,6 +48,8 @@ impl<'a> ServiceOffer<'a> {
         service: &'a Service,
         has_agents: bool,
         registered: &PortNames<'_>,
+        registry: &State,
+        is_proxied_elsewhere: &dyn Fn(&str) -> bool,
     ) -> Result<Vec<ServiceOffer<'a>>, String> {
         let metadata = &service.metadata;
         let annotations: BTreeMap<&str, &str> = metadata
@@ -115,11 +118,22 @@ impl<'a> ServiceOffer<'a> {
         let unnamed =
             Vec::from_iter(ports.iter().filter(|port| has_agents && is_tcp(&port.protocol) && !is_named(port)));
         let is_sticky = service.spec.as_ref().is_some_and(|spec| text(&spec.session_affinity) == "ClientIP");
-        let prefix_of = |port: &ServicePort| if is_sticky { names::TCP } else { protocol_prefix(port) };
+        let has_settings = !settings.is_empty() || ["host", "path"].iter().any(|key| !value(key).is_empty());
+        let name_with = |port: &ServicePort, prefix_of: &dyn Fn(&ServicePort) -> &'static str| {
+            let is_alone = unnamed.iter().filter(|other| prefix_of(other) == prefix_of(port)).count() == 1;
+            registered.choose(prefix_of(port), name, port, is_alone)
+        };
+        let prefix_of = |port: &ServicePort| {
+            let suggested = name_with(port, &suggested_prefix);
+            let is_proxied = !registry.supports(Feature::UndeclaredPorts)
+                || (has_settings && !is_numbered(&suggested))
+                || registry.needs_requests(namespace, &suggested)
+                || is_proxied_elsewhere(text(&port.name))
+                || registry.service(namespace, &suggested).is_some_and(|service| service.relies_on_requests());
+            if is_proxied && !is_sticky { suggested_prefix(port) } else { names::TCP }
+        };
         for port in &unnamed {
-            let prefix = prefix_of(port);
-            let is_alone = unnamed.iter().filter(|other| prefix_of(other) == prefix).count() == 1;
-            let chosen = registered.choose(prefix, name, port, is_alone);
+            let chosen = name_with(port, &prefix_of);
             offers.push(ServiceOffer { implicit_port: Some(port.port), ..offer(vec![chosen], port) });
         }
 
@@ -172,8 +186,8 @@ pub(super) fn excludes_agents(service: &Service) -> bool {
     value("inject") == Some("false") || value("tls") == Some("true")
 }
 
-/// Returns the prefix of the service name for a port. Any protocol works as TCP, so that is the default.
-fn protocol_prefix(port: &ServicePort) -> &'static str {
+/// Returns the prefix of the name under which a policy or a role can ask for a port's requests. Otherwise it is a TCP service.
+fn suggested_prefix(port: &ServicePort) -> &'static str {
     let declared = port.app_protocol.as_deref().unwrap_or(text(&port.name)).to_ascii_lowercase();
     match declared.split('-').next() {
         Some("grpc") if !declared.starts_with("grpc-web") => "",

@@ -433,11 +433,12 @@ impl ClusterAdmin {
     /// Finalizes an upgrade by raising the feature level to the highest that all nodes support. Returns that level.
     ///
     /// # Errors
-    /// As for `operate::next_level`.
+    /// As for `operate::next_level` and `State::check_ports_are_declared`.
     pub fn finalize<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<u32, v1::Error>> {
         Box::pin(async move {
             let registry = self.membership_view()?.registry.clone();
             let Some(level) = operate::next_level(&registry)? else { return Ok(registry.level()) };
+            registry.check_ports_are_declared()?;
             self.store.change(caller, Command::SetFeatureLevel(SetFeatureLevel { level })).await?;
             Ok(level)
         })

@@ -86,6 +86,17 @@ pub(super) const RULES: &[Rule] = &[
         find: Some(|state| select(state, |_, instances| instances.iter().any(is_pod))),
     },
     Rule {
+        about: "undeclared ports",
+        effect: "unless an annotation, a setting, a handler or a role with methods names these services, their ports are relayed as TCP \
+                 once the upgrade is finalized",
+        remedy: "annotate each Service with weft.dev/ports: PORT=NAME to keep the proxy, or PORT=tcp:NAME with a role for that name",
+        find: Some(|state| {
+            select(state, |service, instances| {
+                !service.name.starts_with(names::TCP) && instances.iter().any(is_injected)
+            })
+        }),
+    },
+    Rule {
         about: "agents' namespaces",
         effect: "clients beside these services' agents use the agent's namespace instead of `default`, unless they name one",
         remedy: "name `default` in the clients that use its topics",
@@ -213,4 +224,8 @@ fn has_agent(instance: &Instance) -> bool {
 
 fn is_pod(instance: &Instance) -> bool {
     instance.metadata.contains_key(KUBERNETES_KEY)
+}
+
+fn is_injected(instance: &Instance) -> bool {
+    is_pod(instance) && has_agent(instance)
 }

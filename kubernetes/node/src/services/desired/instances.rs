@@ -1,6 +1,7 @@
 //! Turns endpoints and the ports of pods into instances.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weft_cluster_registry::access::SERVICE_ACCOUNT;
@@ -11,7 +12,7 @@ use weft_proto::internal::v1::{InstanceRecord, PutInstance, ServiceDeclaration};
 use super::{Context, DesiredState, ORIGIN};
 use crate::objects::{AGENT_LABEL, EndpointSlice, Labels, Service, text};
 use crate::services::agents::{Agents, Server};
-use crate::services::endpoints::{PortEndpoint, Readiness, ZONE_DEFAULT};
+use crate::services::endpoints::{PortEndpoint, Readiness, ZONE_DEFAULT, of_port};
 use crate::services::labels::add_labels;
 use crate::services::membership::{Membership, Registered};
 use crate::services::offer::ServiceOffer;
@@ -36,6 +37,15 @@ impl<'a> Source<'a> {
 
     fn server(self, endpoint: &PortEndpoint<'a>, service: &str, agents: &Agents<'a>) -> Server<'a> {
         if self.has_agents { agents.server(self.namespace(), endpoint, service) } else { Server::Direct }
+    }
+
+    /// Returns the addresses of an offer's endpoints that refuse direct connections.
+    pub(super) fn closed_endpoints(self, offer: &ServiceOffer<'_>, agents: &Agents<'a>) -> Vec<SocketAddr> {
+        let is_closed = |endpoint: &PortEndpoint<'a>| match self.server(endpoint, &offer.names[0], agents) {
+            Server::Announced(announced) => !is_port_open(announced.agent, endpoint.address.port()),
+            _ => false,
+        };
+        of_port(self.service, self.slices, &offer.port).into_iter().filter(is_closed).map(|it| it.address).collect()
     }
 
     /// Returns the principals of the pods that register an offer's services themselves. They need no annotation, so they keep

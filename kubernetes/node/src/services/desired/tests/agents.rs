@@ -309,3 +309,83 @@ fn annotations_and_the_services_own_settings_decide_its_names() {
         assert_eq!(names(annotations.clone(), spec.clone()), expected, "{annotations} {spec}");
     }
 }
+
+impl Shop {
+    fn at_level_7(&mut self, change: impl FnOnce(&mut RegistryState)) {
+        let mut state = RegistryState { level: 7, ..self.state.to_proto() };
+        change(&mut state);
+        self.state = State::from_proto(state).expect("a good state");
+    }
+
+    fn name_at(&self, alias: &str) -> &str {
+        &self.state.service_at("shop", alias).expect("it is in the mesh").record().name
+    }
+}
+
+#[test]
+fn a_port_is_proxied_only_if_something_names_its_service() {
+    use weft_proto::v1::{Permission, Role};
+    let role = |methods: &[&str]| Role {
+        name: "reader".into(),
+        allows: vec![Permission::Call.into()],
+        namespaces: vec!["shop".into()],
+        services: vec!["http:cart".into()],
+        methods: methods.iter().map(|method| (*method).to_owned()).collect(),
+        ..Role::default()
+    };
+    for (annotations, role, expected) in [
+        (json!({}), role(&[]), "tcp:cart"),
+        (json!({}), role(&["GET /items"]), "http:cart"),
+        (json!({"weft.dev/timeout": "5s"}), role(&[]), "http:cart"),
+        (json!({"weft.dev/service": "http:cart"}), role(&[]), "http:cart"),
+    ] {
+        let mut shop = Shop::new();
+        shop.at_level_7(|state| state.roles.push(role));
+        shop.services = vec![service("cart", annotations, json!([{"name": "web", "appProtocol": "http", "port": 81}]))];
+        shop.start_announced(1, true);
+        shop.select(&[(1, READY)]);
+        assert_eq!(shop.name_at("cart:81"), expected);
+    }
+}
+
+#[test]
+fn an_upgrade_changes_only_open_http_ports_by_itself() {
+    for (protocol, is_strict, expected) in
+        [("http", false, "tcp:cart"), ("http", true, "http:cart"), ("grpc", false, "cart")]
+    {
+        let mut shop = Shop::new();
+        let ports = json!([{"name": "web", "appProtocol": protocol, "port": 81}]);
+        shop.services = vec![service("cart", json!({}), ports.clone())];
+        shop.start_announced(1, is_strict);
+        shop.select(&[(1, READY)]);
+        assert_eq!(shop.state.check_ports_are_declared().is_ok(), expected == "tcp:cart");
+        shop.at_level_7(|_| {});
+        shop.select(&[(1, READY)]);
+        assert_eq!(shop.name_at("cart:81"), expected);
+
+        shop.services = vec![service("cart", json!({"weft.dev/ports": "81=tcp:cart"}), ports)];
+        shop.select(&[(1, READY)]);
+        assert_eq!((shop.name_at("cart:81"), shop.state.check_ports_are_declared()), ("tcp:cart", Ok(())));
+    }
+}
+
+#[test]
+fn a_second_service_gives_a_closed_declared_port_no_tcp_route() {
+    for (is_strict, expected) in [(true, "http:other"), (false, "tcp:other")] {
+        let mut shop = Shop::new();
+        shop.at_level_7(|_| {});
+        let ports = json!([{"name": "web", "appProtocol": "http", "port": 81}]);
+        shop.services = vec![service("cart", json!({"weft.dev/service": "http:cart"}), ports.clone())];
+        shop.start_announced(1, is_strict);
+        shop.select(&[(1, READY)]);
+
+        let mut other = EndpointSlice::clone(&shop.slices[0]);
+        other.metadata.labels = Some([(SERVICE_NAME.to_owned(), "other".to_owned())].into());
+        shop.slices.push(Arc::new(other));
+        shop.services.push(service("other", json!({}), ports));
+        for _ in 0..3 {
+            shop.reconcile();
+        }
+        assert_eq!(shop.name_at("other:81"), expected);
+    }
+}
