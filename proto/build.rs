@@ -41,6 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "weft/internal/v1/durable.proto",
         "weft/internal/v1/tunnel.proto",
         "weft/internal/v1/agent.proto",
+        "weft/internal/v1/agent_table.proto",
         "weft/internal/v1/timed.proto",
         "weft/internal/v1/decisions.proto",
         "weft/internal/v1/link.proto",

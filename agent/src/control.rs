@@ -1,4 +1,4 @@
-//! The control connection, on which one node admits and supervises the agent's direct connections (ADR 046).
+//! The control connection, on which one node sends the agent its table, and admits and supervises its direct connections.
 //!
 //! The agent owns the list of its connections, and repeats it on each new control connection. Only a denial ends one of them, so they
 //! outlive any node. A new token gets a new control connection.
@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, split};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use weft_cluster_agent::{NodeLink, Table, TableFeed};
 use weft_host::{Io, Tasks};
 use weft_sdk::ErrorCode;
 use weft_tunnel::messages::{
@@ -32,13 +33,19 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 const IDLE_PING_SECONDS: u32 = 5;
 /// A node that has not responded to a ping for this many seconds is left for another.
 const SILENT_SECONDS_MAX: u32 = 2;
+/// How often an agent whose node has no majority looks for another.
+const MAJORITY_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// A request is repeated on this many control connections.
 const ATTEMPTS_MAX: usize = 3;
 /// Above twice the number of connections that an agent can have. A full queue ends the control connection.
 const QUEUE_MAX: usize = 1 << 20;
 
+/// The node's address, the connection, and the node's response.
+type OpenedControl = (String, Box<dyn Io>, TunnelResponse);
+
 pub(crate) struct ControlConnection {
-    nodes: Arc<NodeDialer>,
+    pub(crate) nodes: Arc<NodeDialer>,
+    pub(crate) table: watch::Sender<Table>,
     state: Mutex<ControlState>,
     last_id: AtomicU64,
     /// The token of the last attempt to connect. Each attempt notifies it.
@@ -58,6 +65,19 @@ pub(crate) struct Captured {
     pub(crate) down: BTreeSet<SocketAddr>,
 }
 
+impl Captured {
+    pub(crate) fn to_change(&self) -> CapturedChange {
+        let added = self.addresses.iter().map(SocketAddr::to_string).collect();
+        CapturedChange { added, description_hash: self.description_hash, ..CapturedChange::default() }
+    }
+}
+
+/// The state of the nodes when a connection read the table.
+pub(crate) struct TableUse {
+    pub(crate) link: NodeLink,
+    session: Option<Arc<Session>>,
+}
+
 #[derive(Default)]
 struct ControlState {
     session: Option<Arc<Session>>,
@@ -71,6 +91,8 @@ struct Session {
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<node_message::Kind>>>,
     /// The seconds since the oldest ping without a response.
     silent_seconds: AtomicU32,
+    /// `None` until the table is this node's.
+    link: Mutex<Option<NodeLink>>,
     closed: CancellationToken,
 }
 
@@ -136,6 +158,7 @@ impl ControlConnection {
     pub(crate) fn new(nodes: Arc<NodeDialer>) -> ControlConnection {
         ControlConnection {
             nodes,
+            table: watch::Sender::default(),
             state: Mutex::default(),
             last_id: AtomicU64::new(0),
             attempted: watch::Sender::default(),
@@ -148,6 +171,36 @@ impl ControlConnection {
     /// Returns whether a node of a cluster with direct connections is connected.
     pub(crate) fn is_open(&self) -> bool {
         self.state.lock().session.as_ref().is_some_and(|session| !session.closed.is_cancelled())
+    }
+
+    /// Returns `None` while a node responds but has not sent the table of the current token, so that the node must decide.
+    pub(crate) fn use_table(&self) -> Option<TableUse> {
+        if !self.is_open() {
+            return Some(TableUse { link: NodeLink::Absent, session: None });
+        }
+        let session = self.current()?;
+        let link = (*session.link.lock())?;
+        Some(TableUse { link, session: Some(session) })
+    }
+
+    pub(crate) fn link(&self) -> NodeLink {
+        self.use_table().map_or(NodeLink::Current, |used| used.link)
+    }
+
+    /// Has a node count and supervise a connection that the tables have admitted, without waiting for it.
+    pub(crate) fn report(self: &Arc<Self>, instance: AgentInstance, used: &TableUse) -> Supervised {
+        let request = Supervise { instance: Some(instance), is_new: true, ..Supervise::default() };
+        let session = used.session.clone().or_else(|| self.state.lock().session.clone());
+        let supervised = self.insert(Some(request), session.map(|session| session.credential.clone()));
+
+        let ControlState { session, entries } = &mut *self.state.lock();
+        let open = session.as_ref().filter(|session| !session.closed.is_cancelled());
+        if let Some((session, entry)) = open.zip(entries.get_mut(&supervised.id))
+            && entry.request.as_ref().is_some_and(|request| request.is_new)
+        {
+            session.take_over(supervised.id, entry, used.session.as_ref().is_some_and(|it| Arc::ptr_eq(it, session)));
+        }
+        supervised
     }
 
     /// Asks a node for a connection to a destination.
@@ -210,7 +263,7 @@ impl ControlConnection {
 
     /// Has a node report when `caller` may no longer reach one of this agent's instances.
     pub(crate) fn watch(self: &Arc<Self>, caller: CallerIdentity, instance: AgentInstance) -> Supervised {
-        let request = Supervise { instance: Some(instance), caller: Some(caller), token: String::new() };
+        let request = Supervise { instance: Some(instance), caller: Some(caller), ..Supervise::default() };
         let supervised = self.insert(Some(request.clone()), None);
         if let Some(session) = &self.state.lock().session {
             session.send(supervised.id, agent_message::Kind::Supervise(request));
@@ -241,7 +294,7 @@ impl ControlConnection {
         let Some(entry) = entries.get_mut(&id) else { return };
         entry.request = Some(Supervise { instance, ..Supervise::default() });
         if let Some(session) = session.as_ref().filter(|session| !Arc::ptr_eq(session, granted_by)) {
-            session.take_over(id, entry);
+            session.take_over(id, entry, false);
         }
     }
 
@@ -270,18 +323,28 @@ impl ControlConnection {
     /// Keeps a control connection open. Never returns.
     pub(crate) async fn run(self: Arc<Self>, tasks: Tasks) {
         let mut tokens = self.nodes.token.clone();
+        let mut found = None;
         loop {
             let token = tokens.borrow_and_update().clone();
-            let opened = self.nodes.open_control(token.clone()).await;
+            let opened = match found.take() {
+                Some((used, opened)) if used == token => Ok(opened),
+                _ => self.open_at_any_node(&token).await,
+            };
             let is_declined = matches!(opened, Err(TunnelError::UnknownDestination(_) | TunnelError::Rejected(_)));
             self.is_declined.store(is_declined, Ordering::Relaxed);
             let next_attempt = async {
                 match opened {
-                    Ok((address, io, identity)) => {
+                    Ok((address, io, TunnelResponse { identity, has_table, .. })) => {
                         let session = self.start(&tasks, address, io, Credential { token: token.clone(), identity });
-                        self.attempted.send_replace(token);
-                        session.closed.cancelled().await;
-                        sleep(RECONNECT_PAUSE).await;
+                        if !has_table {
+                            // A node of release 0.6 would leave it out of date.
+                            self.table.send_modify(Table::clear);
+                        }
+                        self.attempted.send_replace(token.clone());
+                        match session.closed.run_until_cancelled(self.find_majority(&session)).await {
+                            Some(opened) => found = Some((token, opened)),
+                            None => sleep(RECONNECT_PAUSE).await,
+                        }
                     }
                     Err(error) => self.pause_after(error, token).await,
                 }
@@ -290,6 +353,28 @@ impl ControlConnection {
                 biased;
                 () = next_attempt => {}
                 Ok(()) = tokens.changed() => {}
+            }
+        }
+    }
+
+    /// A node without a majority is better than none, because it follows Kubernetes. Its rejections could be wrong.
+    async fn open_at_any_node(&self, token: &str) -> Result<OpenedControl, TunnelError> {
+        match self.nodes.open_control(token.to_owned(), None).await {
+            Err(failure @ TunnelError::NodeFailed(_)) => {
+                let version = self.table.borrow().version();
+                self.nodes.open_control(token.to_owned(), Some(version)).await.or(Err(failure))
+            }
+            result => result,
+        }
+    }
+
+    /// Resolves with a connection to a node that has a majority, if that of `session` has none.
+    async fn find_majority(&self, session: &Session) -> OpenedControl {
+        loop {
+            sleep(MAJORITY_SEARCH_INTERVAL).await;
+            let is_isolated = *session.link.lock() == Some(NodeLink::Absent);
+            if is_isolated && let Ok(opened) = self.nodes.open_control(session.credential.token.clone(), None).await {
+                return opened;
             }
         }
     }
@@ -305,8 +390,9 @@ impl ControlConnection {
         let _ = timeout(RETRY_INTERVAL, self.attempt_wanted.notified()).await;
     }
 
-    /// Ends the workload's connections that depend on `token`.
+    /// Ends the workload's connections that depend on `token`. No node will update the table either.
     fn revoke_all(&self, token: &str, code: ErrorCode) {
+        self.table.send_modify(Table::clear);
         let depends = |_: &u64, entry: &mut Entry| entry.credential.as_ref().is_some_and(|it| it.token == token);
         for (_, entry) in self.state.lock().entries.extract_if(.., depends) {
             // Its connection may have just ended.
@@ -327,6 +413,7 @@ impl ControlConnection {
             outgoing,
             waiting: Mutex::default(),
             silent_seconds: AtomicU32::new(0),
+            link: Mutex::default(),
             closed: CancellationToken::new(),
         });
         let mut state = self.state.lock();
@@ -334,7 +421,7 @@ impl ControlConnection {
             previous.closed.cancel();
         }
         for (id, entry) in &mut state.entries {
-            session.take_over(*id, entry);
+            session.take_over(*id, entry, false);
         }
         tasks.spawn("control connection", self.clone().serve(session.clone(), address, io, queue));
         session
@@ -365,8 +452,9 @@ impl ControlConnection {
 
     async fn read_messages(&self, session: &Session, mut from_node: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut captured = Captured::default();
+        let mut feed = TableFeed::default();
         loop {
-            let NodeMessage { id, kind } = messages::read(&mut from_node).await?;
+            let NodeMessage { id, kind } = messages::read_from_node(&mut from_node).await?;
             session.silent_seconds.store(0, Ordering::Relaxed);
             match kind {
                 Some(node_message::Kind::Revoked(denial)) => {
@@ -377,6 +465,14 @@ impl ControlConnection {
                     }
                 }
                 Some(node_message::Kind::Captured(change)) => self.apply(&mut captured, change),
+                // The feed of a later connection has taken over.
+                Some(node_message::Kind::Table(_)) if session.closed.is_cancelled() => {}
+                Some(node_message::Kind::Table(change)) => {
+                    let link = if change.is_isolated { NodeLink::Absent } else { NodeLink::Current };
+                    if self.table.send_if_modified(|table| feed.receive(change, table)) {
+                        *session.link.lock() = Some(link);
+                    }
+                }
                 Some(node_message::Kind::Pong(_)) | None => {}
                 Some(response) => {
                     if let Some(waiting) = session.waiting.lock().remove(&id) {
@@ -388,7 +484,7 @@ impl ControlConnection {
         }
     }
 
-    fn apply(&self, captured: &mut Captured, change: CapturedChange) {
+    pub(crate) fn apply(&self, captured: &mut Captured, change: CapturedChange) {
         captured.addresses.extend(change.added.iter().filter_map(|address| address.parse::<SocketAddr>().ok()));
         for address in change.removed.iter().filter_map(|address| address.parse().ok()) {
             captured.addresses.remove(&address);
@@ -419,8 +515,10 @@ impl Session {
     }
 
     /// Reports an open connection. It stays with its earlier token if this connection's has another identity.
-    fn take_over(&self, id: u64, entry: &mut Entry) {
-        let Some(mut request) = entry.request.clone() else { return };
+    fn take_over(&self, id: u64, entry: &mut Entry, has_current_identity: bool) {
+        let Some(stored) = &mut entry.request else { return };
+        let mut request = Supervise { has_current_identity, ..stored.clone() };
+        stored.is_new = false;
         match &mut entry.credential {
             Some(credential) if credential.identity == self.credential.identity => {
                 *credential = self.credential.clone()

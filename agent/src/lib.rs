@@ -1,8 +1,8 @@
 //! The agent, which gives an unmodified workload an identity and TLS (ADR 036).
 //!
-//! It relays bytes and knows no policies. `outbound` carries each connection of the workload to a node in a tunnel, or in a `direct`
-//! connection to another agent, which a node admits on the `control` connection (ADR 046). `inbound` accepts connections from nodes and
-//! from those that they have admitted, and `registration` keeps the workload's instances in the registry. In Kubernetes, `pod`
+//! It relays bytes and parses none. `outbound` carries each connection of the workload to a node in a tunnel, or in a `direct`
+//! connection to another agent. Their tables admit that (ADR 055), or else a node on the `control` connection (ADR 046). `inbound` accepts
+//! connections from nodes and agents, and `registration` keeps the workload's instances in the registry. In Kubernetes, `pod`
 //! announces the agent instead. All sockets come from a [`Host`], so the simulator runs the same code.
 
 mod bypasses;
@@ -20,6 +20,7 @@ mod registration;
 mod services;
 mod socket;
 mod socket_table;
+mod state;
 mod tunnel;
 mod weak_map;
 
@@ -39,6 +40,7 @@ pub use inbound::{FLIPPED_PORT_BIT, ListListeners, SourceRules};
 pub use outbound::Destination;
 pub use pod::{Pod, StrictPorts};
 pub use socket_table::{SocketPair, listening_addresses};
+pub use state::StateStore;
 pub use weft_tunnel::OWN_API;
 
 use bypasses::{BypassScope, MeshAddresses};
@@ -48,6 +50,7 @@ use direct::DirectDialer;
 use inbound::{CallerDialer, Grants, InboundRelay, ServerStarts, WorkloadPorts};
 use nodes::NodeDialer;
 use services::ServiceDialer;
+use state::{OwnKey, StateKeeper};
 
 /// The limits of each listener for the workload. Further connections wait in its backlog.
 const UPSTREAM_LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 10_000, handshakes_max: 1_000 };
@@ -99,6 +102,8 @@ pub struct Platform {
     pub own_ports: Vec<u16>,
     /// The process's limit of open files, if it has one.
     pub descriptors_max: Option<u64>,
+    /// Keeps the agent's key and table. Without it, a restarted agent needs a node.
+    pub state: Option<Arc<dyn StateStore>>,
     /// Cancelled when another agent waits for the ports. A stopping agent then releases them.
     pub successor: CancellationToken,
 }
@@ -170,26 +175,32 @@ impl Agent {
         tasks: &AgentTasks,
         stop: CancellationToken,
     ) -> Result<(), AgentError> {
+        let ports = match (&self.pod, &self.inbound) {
+            (Some(pod), _) => WorkloadPorts::of_pod(pod),
+            (None, Some((listeners, offer))) => WorkloadPorts::of_offer(offer, listeners),
+            (None, None) => WorkloadPorts::Served(Default::default()),
+        };
+        let control = self.start_control(&host, tasks, &ports.tls_names()).await?;
         let mesh_addresses = Arc::<MeshAddresses>::default();
-        let services = self.start_outbound(&host, tasks, mesh_addresses.clone())?;
+        let services = self.start_outbound(control, tasks, mesh_addresses.clone());
         let as_caller = self.platform.source_rules.map(|rules| CallerDialer {
             rules,
             mesh_addresses,
             translated_ports: Default::default(),
         });
         let control = services.control.clone();
-        let grants = Grants::new(host.clone(), tasks.clone(), control, as_caller, self.platform.descriptors_max);
-        let new_relay = |ports| InboundRelay::new(host, ports, tasks.clone(), grants);
+        let grants = Grants::new(host, tasks.clone(), control, as_caller, self.platform.descriptors_max);
+        let new_relay = || InboundRelay::new(services.control.clone(), ports, tasks.clone(), grants);
         let mut served = None;
         if let Some(pod) = self.pod {
-            let inbound = Arc::new(new_relay(WorkloadPorts::of_pod(&pod))?);
-            let agent = pod.announcement(inbound.ca_pem.clone());
+            let inbound = Arc::new(new_relay()?);
+            let agent = pod.announcement(inbound.key.ca_pem.clone());
             inbound.start(vec![pod.listener], &services.nodes);
             let announcing =
                 pod::announce_periodically(agent, pod.listening_ports, inbound, services.control.clone(), pod.status);
             tasks.all.spawn("announcements", announcing);
         } else if let Some((listeners, offer)) = self.inbound {
-            let inbound = Arc::new(new_relay(WorkloadPorts::of_offer(&offer, &listeners))?);
+            let inbound = Arc::new(new_relay()?);
             inbound.start(listeners, &services.nodes);
             let registrations = registration::follow(&offer, &inbound, &self.zone, &stop).await?;
             served = Some(ServedWorkload { offer, inbound, zone: self.zone, registrations });
@@ -222,23 +233,53 @@ impl Agent {
         Ok(())
     }
 
-    /// Starts the connections to nodes, and the listeners for the workload.
-    fn start_outbound(
+    /// Starts the connections to nodes, with the last state if there is one.
+    async fn start_control(
         &mut self,
         host: &Arc<dyn Host>,
         tasks: &AgentTasks,
-        mesh_addresses: Arc<MeshAddresses>,
-    ) -> Result<Arc<ServiceDialer>, AgentError> {
+        tls_names: &[String],
+    ) -> Result<Arc<ControlConnection>, AgentError> {
+        let upstreams = Vec::from_iter(self.upstreams.iter().map(|(listener, _)| listener.local_addr()));
+        let owner = format!("{:?} {} {tls_names:?} {upstreams:?}", self.servers, self.namespace);
+        let keeper = self.platform.state.take().map(|store| StateKeeper { host: host.clone(), store, owner });
+        let (key, last) = match &keeper {
+            Some(keeper) => keeper.load().await.unzip(),
+            None => (None, None),
+        };
+        let key = key.map_or_else(|| OwnKey::generate(host, tls_names), Ok)?;
+        let nodes = Arc::new(NodeDialer::new(host.clone(), self, key)?);
+        let control = Arc::new(ControlConnection::new(nodes.clone()));
+        if let Some(last) = last {
+            state::restore(last, &control);
+        }
+
         let all = &tasks.all;
-        let nodes = Arc::new(NodeDialer::new(host.clone(), self)?);
         all.spawn("nodes", nodes.clone().refresh_periodically());
         all.spawn("node liveness", liveness::check_periodically(nodes.clone()));
         all.spawn("token renewals", nodes.clone().renew_tokens());
-        let control = Arc::new(ControlConnection::new(nodes.clone()));
+        all.spawn("tunnel updates", nodes.update_tunnels(tasks.released.clone()));
         all.spawn("control", control.clone().run(all.clone()));
+        if let Some(keeper) = keeper {
+            // The successor has its own.
+            let keeping = tasks.released.clone().run_until_cancelled_owned(keeper.keep(control.clone()));
+            all.spawn("state", async move { keeping.await.unwrap_or_default() });
+        }
+        Ok(control)
+    }
+
+    /// Starts the listeners for the workload.
+    fn start_outbound(
+        &mut self,
+        control: Arc<ControlConnection>,
+        tasks: &AgentTasks,
+        mesh_addresses: Arc<MeshAddresses>,
+    ) -> Arc<ServiceDialer> {
+        let all = &tasks.all;
+        let nodes = control.nodes.clone();
         let direct = Arc::new(DirectDialer::new(nodes.clone(), all.clone(), mesh_addresses.clone()));
         all.spawn("known agents", direct.clone().forget_unused());
-        let services = Arc::new(ServiceDialer { nodes, control, direct, last_pods: Default::default() });
+        let services = Arc::new(ServiceDialer { nodes, control, direct, history: Default::default() });
 
         let hosts = Arc::new(NodeHosts::new(services.nodes.clone(), self.servers.clone()));
         let router =
@@ -250,7 +291,6 @@ impl Agent {
                 hosts,
                 closes_destinations: self.platform.closes_destinations,
                 mesh_addresses,
-                reached: Default::default(),
             });
         if let Some(closed) = self.platform.closed_sockets.take() {
             let reporting = bypasses::report_periodically(self.bypass_scope(), closed, router.clone());
@@ -273,7 +313,7 @@ impl Agent {
                 connections.track_future(upstream.clone().relay(connection, permit))
             });
         }
-        Ok(services)
+        services
     }
 
     fn bypass_scope(&self) -> BypassScope {

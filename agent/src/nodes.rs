@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -14,16 +13,18 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
 use weft_common::address::{connect_first, host_without_port};
 use weft_common::rng::SeededRng;
 use weft_host::{Host, Io};
 use weft_sdk::Tls;
-use weft_tunnel::messages::AgentInstance;
+use weft_tunnel::messages::{AgentInstance, TableVersion};
 use weft_tunnel::{AGENT_RELAY, CONTROL_API, TunnelRequest, TunnelResponse};
 
 use crate::capture::NameAliases;
 use crate::liveness::ActiveNodes;
 use crate::lookups::LastLookups;
+use crate::state::OwnKey;
 pub(crate) use crate::tunnel::{Tunnel, TunnelError};
 use crate::{Agent, socket};
 
@@ -39,8 +40,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const ATTEMPTS_PER_RANK: usize = 3;
 /// How often a new token is sent to each address, at doubling intervals from 1 s. A load balancer may choose another node each time.
 const RENEWAL_ROUNDS: u32 = 10;
-/// A destination that no service can have.
-const NO_ALIAS: &str = "0.0.0.0:0";
 
 pub(crate) struct NodeDialer {
     pub(crate) host: Arc<dyn Host>,
@@ -48,8 +47,11 @@ pub(crate) struct NodeDialer {
     pub(crate) node_cas: watch::Sender<Vec<CertificateDer<'static>>>,
     pub(crate) destinations: Mutex<KnownDestinations>,
     pub(crate) name_aliases: NameAliases,
-    /// Set while no node can tell whether an address is an alias, so that connections out of the mesh do not each wait for them.
-    pub(crate) is_cut_off: AtomicBool,
+    pub(crate) key: Arc<OwnKey>,
+    /// A node's last description of the cluster.
+    pub(crate) description: watch::Sender<Option<TunnelResponse>>,
+    /// What open tunnels tell their nodes.
+    updates: watch::Sender<TunnelRequest>,
     pub(crate) active: ActiveNodes,
     /// The fields that all requests share.
     template: TunnelRequest,
@@ -108,25 +110,25 @@ impl NodeList {
 }
 
 impl NodeDialer {
-    pub(crate) fn new(host: Arc<dyn Host>, agent: &Agent) -> Result<NodeDialer, weft_sdk::Error> {
-        let mut agent_id = vec![0; 16];
-        host.entropy(&mut agent_id);
+    pub(crate) fn new(host: Arc<dyn Host>, agent: &Agent, key: OwnKey) -> Result<NodeDialer, weft_sdk::Error> {
         Ok(NodeDialer {
             host,
             token: agent.token.clone(),
             node_cas: watch::Sender::default(),
             destinations: Mutex::default(),
             name_aliases: NameAliases::default(),
-            is_cut_off: AtomicBool::new(false),
+            description: watch::Sender::new(None),
+            updates: watch::Sender::default(),
             active: ActiveNodes::default(),
             template: TunnelRequest {
                 namespace: agent.namespace.clone(),
-                agent_id: agent_id.into(),
+                agent_id: key.agent_id.clone().into(),
                 captures: agent.captures(),
                 serves_pod: agent.pod.is_some(),
                 follows_redirects: true,
                 ..TunnelRequest::default()
             },
+            key: Arc::new(key),
             lookups: LastLookups::default(),
             refresh_wanted: Notify::new(),
             tls_files: agent.tls.clone(),
@@ -168,12 +170,6 @@ impl NodeDialer {
         self.nodes.lock().failed.insert(address.to_owned());
     }
 
-    pub(crate) fn mark_cut_off(&self, error: &str) {
-        if !self.is_cut_off.swap(true, Ordering::Relaxed) {
-            tracing::warn!(error, "no node can resolve destinations; only the last known addresses stay in the mesh");
-        }
-    }
-
     /// Returns the name under which other agents know this one.
     pub(crate) fn caller_id(&self) -> Vec<u8> {
         weft_tunnel::caller_id(&self.template.agent_id)
@@ -187,13 +183,12 @@ impl NodeDialer {
     ) -> Result<Tunnel, TunnelError> {
         let TunnelRequest { namespace, agent_id, captures, serves_pod, follows_redirects, .. } = self.template.clone();
         let request = TunnelRequest { namespace, agent_id, captures, serves_pod, follows_redirects, ..request.clone() };
-        let mut token = self.token.clone();
-        token.mark_unchanged();
+        let updates = self.updates.subscribe();
         let (address, io, response) = self.open_at_any(&request, failure).await?;
         self.nodes.lock().used.insert(address.clone());
         // A load balancer must detect the loss of the nodes behind it.
         let node = if self.is_member(&address) { self.active.get_or_insert(&address) } else { Arc::default() };
-        Ok(Tunnel { io, is_tcp_service: response.is_tcp_service, node, token })
+        Ok(Tunnel { io, is_tcp_service: response.is_tcp_service, node, updates })
     }
 
     /// Opens a tunnel to the agent of an instance.
@@ -207,11 +202,16 @@ impl NodeDialer {
             .await
     }
 
-    /// Opens a control connection. Also returns the node's address, and the principal and groups that it has found.
-    pub(crate) async fn open_control(&self, token: String) -> Result<(String, Box<dyn Io>, Vec<String>), TunnelError> {
-        let request = TunnelRequest { destination: CONTROL_API.to_owned(), token, ..self.template.clone() };
-        let (address, io, response) = self.open_at_any(&request, None).await?;
-        Ok((address, io, response.identity))
+    /// Opens a control connection, and also returns the node's address. With `accepts_isolated`, the node needs no majority.
+    pub(crate) async fn open_control(
+        &self,
+        token: String,
+        accepts_isolated: Option<TableVersion>,
+    ) -> Result<(String, Box<dyn Io>, TunnelResponse), TunnelError> {
+        let destination = CONTROL_API.to_owned();
+        let fingerprint = self.key.fingerprint.to_vec().into();
+        let request = TunnelRequest { destination, token, fingerprint, accepts_isolated, ..self.template.clone() };
+        self.open_at_any(&request, None).await
     }
 
     async fn open_at_any(
@@ -326,6 +326,25 @@ impl NodeDialer {
         Ok(Box::new(TlsConnector::from(config).connect(name, socket::for_tls(io)).await?))
     }
 
+    /// Has the open tunnels send each new token, and ask their clients to reconnect once the ports are `released`.
+    pub(crate) async fn update_tunnels(self: Arc<Self>, released: CancellationToken) {
+        let mut token = self.token.clone();
+        let mut is_draining = false;
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = token.changed() => {}
+                () = released.cancelled(), if !is_draining => is_draining = true,
+                else => return,
+            }
+            self.updates.send_replace(TunnelRequest {
+                token: token.borrow().clone(),
+                is_draining,
+                ..Default::default()
+            });
+        }
+    }
+
     /// Sends each new token to the nodes on connections of its own, because a half-closed or blocked tunnel cannot carry it.
     pub(crate) async fn renew_tokens(self: Arc<Self>) {
         let mut token = self.token.clone();
@@ -355,12 +374,7 @@ impl NodeDialer {
             if due <= Instant::now() {
                 match self.refresh().await {
                     Ok(()) => due = Instant::now() + REFRESH_INTERVAL,
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot list the cluster's nodes; retrying");
-                        if self.template.captures && matches!(error, TunnelError::NodeFailed(_)) {
-                            self.mark_cut_off(&error.to_string());
-                        }
-                    }
+                    Err(error) => tracing::warn!(%error, "cannot list the cluster's nodes; retrying"),
                 }
             }
             if timeout(RETRY_INTERVAL, self.refresh_wanted.notified()).await.is_ok() {
@@ -368,9 +382,6 @@ impl NodeDialer {
                 continue;
             }
 
-            if self.is_cut_off.load(Ordering::Relaxed) && self.can_resolve().await {
-                self.is_cut_off.store(false, Ordering::Relaxed);
-            }
             let probed = self.nodes.lock().next_probe(self.host.random_id());
             if let Some(address) = probed
                 && let Err(error) = self.open_at(&address, &self.template).await
@@ -380,26 +391,23 @@ impl NodeDialer {
         }
     }
 
-    async fn can_resolve(&self) -> bool {
-        let request = TunnelRequest { destination: NO_ALIAS.to_owned(), ..self.template.clone() };
-        !matches!(
-            self.open_at_any(&request, None).await,
-            Err(TunnelError::NodeFailed(_) | TunnelError::Unauthenticated(_))
-        )
-    }
-
     pub(crate) async fn refresh(&self) -> Result<(), TunnelError> {
         self.read_tls_files().await;
         let (.., cluster) = self.open_at_any(&self.template, None).await?;
-        let aliases = cluster.captured_aliases.iter().filter_map(|alias| alias.parse().ok()).collect();
-        self.name_aliases.replace(cluster.name_aliases);
-        let known = KnownDestinations { aliases, own_ports: cluster.own_ports };
-        if std::mem::replace(&mut *self.destinations.lock(), known).own_ports.is_empty() {
-            self.is_cut_off.store(false, Ordering::Relaxed);
-        }
-        self.nodes.lock().members = cluster.zones;
-        self.node_cas.send_replace(cluster.node_cas.iter().map(|ca| ca.to_vec().into()).collect());
+        self.describe(cluster);
         Ok(())
+    }
+
+    pub(crate) fn describe(&self, mut cluster: TunnelResponse) {
+        // Only an alias at one of Weft's own ports is ever looked up.
+        let is_at_own_port = |alias: SocketAddr| cluster.own_ports.contains_key(&alias.port().into());
+        cluster.captured_aliases.retain(|alias| alias.parse().is_ok_and(is_at_own_port));
+        let aliases = cluster.captured_aliases.iter().filter_map(|alias| alias.parse().ok()).collect();
+        self.name_aliases.replace(cluster.name_aliases.clone());
+        *self.destinations.lock() = KnownDestinations { aliases, own_ports: cluster.own_ports.clone() };
+        self.nodes.lock().members.clone_from(&cluster.zones);
+        self.node_cas.send_replace(cluster.node_cas.iter().map(|ca| ca.to_vec().into()).collect());
+        self.description.send_if_modified(|last| last.replace(cluster) != *last);
     }
 }
 
@@ -443,7 +451,8 @@ mod tests {
             drain_timeout: Duration::ZERO,
             platform: crate::Platform::default(),
         };
-        let nodes = NodeDialer::new(host, &agent).expect("a valid setup");
+        let key = OwnKey::generate(&host, &[]).expect("a valid setup");
+        let nodes = NodeDialer::new(host, &agent, key).expect("a valid setup");
         let before = nodes.connect(&address).await.is_ok();
         std::fs::write(&file, first.issued().cert_pem + &second.issued().cert_pem).expect("a valid setup");
         let after = nodes.connect(&address).await.is_ok();

@@ -85,7 +85,7 @@ pub(crate) async fn register_all(
             instance = instance.metadata(flag, "true");
         }
         let name = weft_tunnel::agent_tls_name(offer.client.namespace(), &port.service);
-        let instance = instance.tls(&inbound.ca_pem, name).zone(zone).check(port.check.clone());
+        let instance = instance.tls(&inbound.key.ca_pem, name).zone(zone).check(port.check.clone());
         registering.push(register_with_grants(offer, instance, &port.service));
     }
     try_join_all(registering).await

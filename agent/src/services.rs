@@ -1,4 +1,4 @@
-//! Opens a connection through the mesh: a direct one if a node grants it, and otherwise a tunnel.
+//! Opens a connection through the mesh: a direct one if the tables or a node admit it, and otherwise a tunnel.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,23 +7,31 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::timeout;
+use weft_cluster_agent::{Choice, NodeLink, Route, Target};
 use weft_tunnel::TunnelRequest;
-use weft_tunnel::messages::AgentInstance;
+use weft_tunnel::messages::{AgentInstance, IdentifiedRequest};
 
-use crate::control::{ControlConnection, Decision};
-use crate::direct::{DirectConnection, DirectDialer};
+use crate::control::{ControlConnection, Decision, TableUse};
+use crate::direct::{AdmittedStream, DirectConnection, DirectDialer};
 use crate::nodes::{NodeDialer, Tunnel, TunnelError};
 
 /// If an instance's host has just been lost, each node would wait for it in turn. The workload believes that it is connected meanwhile.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
-const LAST_PODS_MAX: usize = 4_096;
+const DESTINATIONS_MAX: usize = 4_096;
 
 pub(crate) struct ServiceDialer {
     pub(crate) nodes: Arc<NodeDialer>,
     pub(crate) control: Arc<ControlConnection>,
     pub(crate) direct: Arc<DirectDialer>,
-    /// The pod that each destination led to last. Nodes choose it again if its Service has session affinity.
-    pub(crate) last_pods: Mutex<BTreeMap<String, AgentInstance>>,
+    pub(crate) history: Mutex<BTreeMap<String, History>>,
+}
+
+/// The earlier connections to a destination.
+#[derive(Clone, Default)]
+pub(crate) struct History {
+    /// The pod that it led to last, which is chosen again if its Service has session affinity.
+    last_pod: Option<AgentInstance>,
+    turn: u64,
 }
 
 pub(crate) enum MeshConnection {
@@ -44,28 +52,110 @@ impl ServiceDialer {
         timeout(OPEN_TIMEOUT, self.open_on_any_path(request)).await.map_err(late)?
     }
 
+    /// Returns whether a connection would fail now, because its destination is down, the caller is denied, or nothing can admit it.
+    pub(crate) async fn would_fail(&self, request: &TunnelRequest) -> bool {
+        match self.route(request) {
+            Some((mut route, used)) if used.link == NodeLink::Absent => {
+                self.try_targets(request, &mut route, NodeLink::Absent, true).await.is_none()
+            }
+            _ => self.control.would_fail(request).await,
+        }
+    }
+
+    fn route(&self, request: &TunnelRequest) -> Option<(Route, TableUse)> {
+        let used = self.control.use_table()?;
+        Some((self.control.table.borrow().route(&request.destination, &request.name_aliases, used.link)?, used))
+    }
+
+    async fn open_on_any_path(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
+        let Some((mut route, used)) = self.route(request) else { return self.ask_node(request).await };
+        let admitted = match self.try_targets(request, &mut route, used.link, false).await {
+            Some(admitted) => admitted,
+            None => match Box::pin(self.ask_node(request)).await {
+                // The node has just failed.
+                Err(error @ TunnelError::NodeFailed(_)) => {
+                    self.try_targets(request, &mut route, NodeLink::Absent, false).await.ok_or(error)?
+                }
+                result => return result,
+            },
+        };
+        let (target, stream) = admitted;
+        self.remember(request, &target.instance);
+        Ok(MeshConnection::Direct(stream.supervised_by(self.control.report(target.instance, &used))))
+    }
+
+    /// With a current node it tries one target, because the node knows more about the others, and records the failure.
+    async fn try_targets(
+        &self,
+        request: &TunnelRequest,
+        route: &mut Route,
+        link: NodeLink,
+        is_probe: bool,
+    ) -> Option<(Target, AdmittedStream)> {
+        let identity = self.control.table.borrow().identity()?;
+        let History { last_pod, turn } = self.update_history(request, |history| history.turn += 1);
+        let last = last_pod.as_ref().map(|pod| pod.address.as_str());
+        loop {
+            let choice = Choice { agent_id: &self.nodes.key.agent_id, last, turn, roll: self.nodes.host.random_id() };
+            let target = route.take_next(choice, link, |target| self.direct.load(target))?;
+            if link == NodeLink::Current && self.direct.load(&target).has_failed {
+                return None;
+            }
+            let hello = IdentifiedRequest {
+                identity: Some(identity.clone()),
+                instance: Some(target.instance.clone()),
+                dialled_ip: target.dialled_ip.map(|ip| ip.to_string()).unwrap_or_default(),
+                is_probe,
+            };
+            match self.direct.connect_identified(&target, hello, route.service().is_none()).await {
+                Ok(stream) => return Some((target, stream)),
+                Err(error) => {
+                    tracing::debug!(address = target.instance.address, %error, "the tables admit no connection")
+                }
+            }
+            if link == NodeLink::Current {
+                return None;
+            }
+        }
+    }
+
+    /// Returns the changed history.
+    fn update_history(&self, request: &TunnelRequest, change: impl FnOnce(&mut History)) -> History {
+        let mut all = self.history.lock();
+        if all.len() >= DESTINATIONS_MAX && !all.contains_key(&request.destination) {
+            all.pop_first();
+        }
+        // Agents that start together must not all take the same turns.
+        let new = || History { last_pod: None, turn: self.nodes.host.random_id() >> 32 };
+        let history = all.entry(request.destination.clone()).or_insert_with(new);
+        change(history);
+        history.clone()
+    }
+
+    fn remember(&self, request: &TunnelRequest, instance: &AgentInstance) {
+        if instance.pod_port != 0 {
+            self.update_history(request, |history| history.last_pod = Some(instance.clone()));
+        }
+    }
+
     async fn decide(&self, request: &TunnelRequest) -> Decision {
-        let instance = self.last_pods.lock().get(&request.destination).cloned();
+        let instance = self.history.lock().get(&request.destination).and_then(|history| history.last_pod.clone());
         let decision = self.control.open(&TunnelRequest { instance, ..request.clone() }).await;
         if let Decision::Direct(route, _) = &decision
-            && let Some(pod) = route.instance.as_ref().filter(|instance| instance.pod_port != 0)
+            && let Some(instance) = &route.instance
         {
-            let mut last_pods = self.last_pods.lock();
-            if last_pods.len() >= LAST_PODS_MAX && !last_pods.contains_key(&request.destination) {
-                last_pods.pop_first();
-            }
-            last_pods.insert(request.destination.clone(), pod.clone());
+            self.remember(request, instance);
         }
         decision
     }
 
-    async fn open_on_any_path(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
+    async fn ask_node(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
         // Weft's own APIs have no port in their names.
         let is_own_api = request.destination.starts_with(weft_tunnel::OWN_API) && !request.destination.contains(':');
         let decision = if is_own_api { Decision::Tunnel } else { self.decide(request).await };
         let failure = match decision {
-            Decision::Direct(route, supervised) => match self.direct.connect(route, supervised).await {
-                Ok(connection) => return Ok(MeshConnection::Direct(connection)),
+            Decision::Direct(route, supervised) => match self.direct.connect(route).await {
+                Ok(stream) => return Ok(MeshConnection::Direct(stream.supervised_by(supervised))),
                 Err(error) => Some(TunnelError::ServiceFailed(format!("cannot reach the instance's agent: {error}"))),
             },
             Decision::Failed(response) => match TunnelError::of(response) {

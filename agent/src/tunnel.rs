@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use weft_host::Io;
 use weft_sdk::ErrorCode;
-use weft_tunnel::TunnelResponse;
+use weft_tunnel::{TunnelRequest, TunnelResponse};
 
 use crate::heartbeats::PeerIo;
 use crate::liveness::NodeActivity;
@@ -17,8 +17,8 @@ pub(crate) struct Tunnel {
     pub(crate) io: Box<dyn Io>,
     pub(crate) is_tcp_service: bool,
     pub(crate) node: Arc<NodeActivity>,
-    /// Has the tokens since the one that opened the tunnel.
-    pub(crate) token: watch::Receiver<String>,
+    /// Has the updates since the tunnel was opened.
+    pub(crate) updates: watch::Receiver<TunnelRequest>,
 }
 
 impl Tunnel {
@@ -27,7 +27,7 @@ impl Tunnel {
         let node = PeerIo { io: self.node.track(self.io), is_lost };
         tokio::select! {
             biased;
-            ended = weft_tunnel::relay_to_node(workload, node, self.token) => ended,
+            ended = weft_tunnel::relay_to_node(workload, node, self.updates) => ended,
             () = self.node.lost.cancelled() => Err(io::Error::other("its node is down")),
         }
     }

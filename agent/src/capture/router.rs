@@ -1,12 +1,9 @@
 //! Decides whether a redirected connection goes to a service, to Weft itself, or out of the mesh.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use weft_tunnel::TunnelRequest;
 
@@ -17,8 +14,6 @@ use crate::services::{MeshConnection, ServiceDialer};
 
 /// How long the nodes' IP addresses are cached for a connection to one of their ports.
 const LOOKUP_TTL: Duration = Duration::from_secs(5);
-/// The maximum number of addresses that are remembered as belonging to the mesh.
-const REACHED_MAX: usize = 4_096;
 /// How long a connection waits for a new agent's first node. A new host's network may not be ready at once.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(5);
 /// Lookups must work before the first contact, for example those of a local resolver that the agent itself uses.
@@ -35,8 +30,6 @@ pub(crate) struct CaptureRouter {
     pub(crate) rules: Option<Arc<RuleKeeper>>,
     pub(crate) closes_destinations: bool,
     pub(crate) mesh_addresses: Arc<MeshAddresses>,
-    /// The addresses that led to a service when they were last dialled. The nodes do not list all of an instance's addresses.
-    pub(crate) reached: Mutex<BTreeSet<SocketAddr>>,
 }
 
 /// One of Weft's own ports.
@@ -98,31 +91,28 @@ impl CaptureRouter {
         Ok(connection)
     }
 
-    /// The nodes decide, so that a new alias applies at once. If none can, their last responses do.
+    /// Returns whether an address is in the last list from a node. Without any, only DNS is outside the mesh.
+    async fn is_member(&self, address: SocketAddr) -> Result<bool, TunnelError> {
+        let mut captured = self.services.control.captured.subscribe();
+        let wait = if address.port() == DNS_PORT { Duration::ZERO } else { FIRST_CONTACT_WAIT };
+        match timeout(wait, captured.wait_for(Option::is_some)).await {
+            Ok(Ok(captured)) => Ok(captured.as_ref().is_some_and(|captured| captured.addresses.contains(&address))),
+            _ if address.port() == DNS_PORT => Ok(false),
+            _ => Err(TunnelError::NodeFailed("no node has listed the mesh's addresses yet".into())),
+        }
+    }
+
+    /// The connection to a member leaves the mesh only if a node says so.
     async fn open_in_mesh(&self, address: SocketAddr) -> Result<Option<MeshConnection>, TunnelError> {
-        let nodes = &self.services.nodes;
         let request = self.services.request_to(address).await;
-        let is_known = !request.name_aliases.is_empty()
-            || self.is_known_alias(address)
-            || self.reached.lock().contains(&address)
-            || self.rules_state() == RulesState::Loaded;
-        if !is_known && nodes.is_cut_off.load(Ordering::Relaxed) {
+        let is_listed_by_rules = self.rules_state() == RulesState::Loaded;
+        if request.name_aliases.is_empty() && !is_listed_by_rules && !self.is_member(address).await? {
             return Ok(None);
         }
 
         match self.services.open(&request).await {
-            Err(TunnelError::UnknownDestination(_)) => {
-                self.reached.lock().remove(&address);
-                Ok(None)
-            }
-            Err(TunnelError::NodeFailed(error) | TunnelError::Unauthenticated(error)) if !is_known => {
-                nodes.mark_cut_off(&error);
-                Ok(None)
-            }
+            Err(TunnelError::UnknownDestination(_)) => Ok(None),
             result => {
-                if result.as_ref().err().is_none_or(TunnelError::concerns_service) {
-                    self.remember(address);
-                }
                 match (&result, &self.rules) {
                     (Err(TunnelError::ServiceDown { has_instance, .. }), Some(rules)) => {
                         rules.refuse(address, request.clone());
@@ -150,14 +140,6 @@ impl CaptureRouter {
             }
         };
         self.services.control.is_open() && timeout(START_WAIT, started).await.is_ok()
-    }
-
-    fn remember(&self, address: SocketAddr) {
-        let mut reached = self.reached.lock();
-        if reached.len() >= REACHED_MAX && !reached.contains(&address) {
-            reached.pop_first();
-        }
-        reached.insert(address);
     }
 
     fn is_known_alias(&self, address: SocketAddr) -> bool {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
+use weft_cluster_agent::NodeLink;
 use weft_host::Tasks;
 use weft_tunnel::TunnelRequest;
 
@@ -126,7 +127,7 @@ impl RuleKeeper {
 
     /// Follows a failed connection, and refuses its address if the next one would fail too.
     pub(super) async fn refuse_if_failing(self: &Arc<Self>, address: SocketAddr, request: TunnelRequest) {
-        if self.services.control.would_fail(&request).await {
+        if self.services.would_fail(&request).await {
             self.refuse(address, request);
         }
     }
@@ -211,8 +212,8 @@ impl RuleKeeper {
             let interval = (started_at.elapsed() / 40).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
             let _ = timeout(interval, captured.changed()).await;
             let is_listed = control.captured.borrow().as_ref().is_some_and(|it| it.down.contains(&address));
-            let is_down = is_listed && control.is_open();
-            if !is_down && !control.would_fail(request).await {
+            let is_down = is_listed && control.link() == NodeLink::Current;
+            if !is_down && !self.services.would_fail(request).await {
                 return;
             }
         }

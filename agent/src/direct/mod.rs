@@ -4,7 +4,7 @@ mod server;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -12,8 +12,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
+use weft_cluster_agent::{Load, Target};
 use weft_host::Tasks;
-use weft_tunnel::messages::{AgentInstance, DirectRoute, peer_hello};
+use weft_tls::self_issued;
+use weft_tunnel::messages::{AgentInstance, DirectRoute, IdentifiedRequest, peer_hello};
 
 use crate::bypasses::MeshAddresses;
 use crate::control::Supervised;
@@ -27,8 +29,16 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct DirectDialer {
     context: Arc<DialContext>,
-    /// By address, namespace and service.
-    servers: Mutex<BTreeMap<(String, String, String), KnownServer>>,
+    servers: Mutex<BTreeMap<ServerKey, KnownServer>>,
+}
+
+/// The agent's address on the direct path, the namespace and the service.
+type ServerKey = (String, String, String);
+
+fn server_key(instance: &AgentInstance, dialled_ip: Option<IpAddr>) -> ServerKey {
+    let port = weft_common::address::host_and_port(&instance.address).map(|(_, port)| port);
+    let address = dialled_ip.zip(port).map_or_else(|| instance.address.clone(), |it| SocketAddr::from(it).to_string());
+    (address, instance.namespace.clone(), instance.service.clone())
 }
 
 /// The dependencies of connections to agents.
@@ -43,10 +53,27 @@ struct KnownServer {
     used_at: Instant,
 }
 
-/// A connection whose grant has been sent.
-pub(crate) struct DirectConnection {
+/// A connection that an agent has admitted, or whose grant has been sent.
+pub(crate) struct AdmittedStream {
     stream: PeerStream,
     host: Arc<HostWatch>,
+    /// Counts for load balancing.
+    _open: Arc<()>,
+}
+
+impl AdmittedStream {
+    fn new(server: &Arc<ServerAgent>, stream: PeerStream) -> AdmittedStream {
+        AdmittedStream { host: server.watch_host(stream.path()), stream, _open: server.open.clone() }
+    }
+
+    pub(crate) fn supervised_by(self, supervised: Supervised) -> DirectConnection {
+        DirectConnection { admitted: self, supervised }
+    }
+}
+
+/// A connection that ends when a node revokes it.
+pub(crate) struct DirectConnection {
+    admitted: AdmittedStream,
     supervised: Supervised,
 }
 
@@ -56,24 +83,47 @@ impl DirectDialer {
     }
 
     /// Connects to the agent that a node has granted a connection to. After an error, none of the workload's bytes were sent.
-    pub(crate) async fn connect(&self, route: DirectRoute, supervised: Supervised) -> io::Result<DirectConnection> {
-        let instance = route.instance.unwrap_or_default();
-        let address = match (route.dialled_ip.parse(), instance.address.parse::<SocketAddr>()) {
-            (Ok(ip), Ok(registered)) => SocketAddr::new(ip, registered.port()).to_string(),
-            _ => instance.address.clone(),
-        };
-        let server = self.server(instance, address, route.ca_pem)?;
+    pub(crate) async fn connect(&self, route: DirectRoute) -> io::Result<AdmittedStream> {
+        let fingerprint =
+            self_issued::fingerprint(&route.ca_pem).ok_or_else(|| io::Error::other("its CA is invalid"))?;
+        let server = self.server(&route.instance.unwrap_or_default(), route.dialled_ip.parse().ok(), &fingerprint)?;
+        server.trust(&route.ca_pem)?;
         let mut stream = server.connect().await?;
         stream.send_hello(peer_hello::Kind::Secret(route.secret)).await?;
-        Ok(DirectConnection { host: server.watch_host(stream.path()), stream, supervised })
+        Ok(AdmittedStream::new(&server, stream))
     }
 
-    fn server(&self, instance: AgentInstance, address: String, ca_pem: String) -> io::Result<Arc<ServerAgent>> {
-        let key = (address.clone(), instance.namespace.clone(), instance.service.clone());
+    /// Asks an agent to admit a connection by its table. The last target may take longer.
+    pub(crate) async fn connect_identified(
+        &self,
+        target: &Target,
+        hello: IdentifiedRequest,
+        is_last: bool,
+    ) -> io::Result<AdmittedStream> {
+        let server = self.server(&target.instance, target.dialled_ip, &target.endpoint.fingerprint)?;
+        Ok(AdmittedStream::new(&server, server.connect_identified(hello, is_last).await?))
+    }
+
+    pub(crate) fn load(&self, target: &Target) -> Load {
+        let servers = self.servers.lock();
+        let known = servers.get(&server_key(&target.instance, target.dialled_ip));
+        known
+            .filter(|it| it.agent.fingerprint == target.endpoint.fingerprint)
+            .map(|it| it.agent.load())
+            .unwrap_or_default()
+    }
+
+    fn server(
+        &self,
+        instance: &AgentInstance,
+        dialled_ip: Option<IpAddr>,
+        fingerprint: &[u8],
+    ) -> io::Result<Arc<ServerAgent>> {
+        let key = server_key(instance, dialled_ip);
         let mut servers = self.servers.lock();
-        let agent = match servers.get(&key).filter(|known| known.agent.ca_pem == ca_pem) {
+        let agent = match servers.get(&key).filter(|known| known.agent.fingerprint == fingerprint) {
             Some(known) => known.agent.clone(),
-            None => Arc::new(ServerAgent::new(self.context.clone(), instance, address, ca_pem)?),
+            None => Arc::new(ServerAgent::new(self.context.clone(), instance.clone(), key.0.clone(), fingerprint)?),
         };
         servers.insert(key, KnownServer { agent: agent.clone(), used_at: Instant::now() });
         Ok(agent)
@@ -95,13 +145,14 @@ impl DirectConnection {
         let revoked = async {
             self.supervised.revoked().await;
         };
-        match self.stream {
+        let AdmittedStream { stream, host, _open } = self.admitted;
+        match stream {
             PeerStream::Direct(io, _in_mesh) => {
-                self.host.supervise(is_lost, revoked, weft_tunnel::relay(workload, PeerIo { io, is_lost })).await
+                host.supervise(is_lost, revoked, weft_tunnel::relay(workload, PeerIo { io, is_lost })).await
             }
             PeerStream::Relayed(tunnel) => {
                 let relay = Box::pin(tunnel.relay(workload, is_lost));
-                self.host.supervise(is_lost, revoked, relay).await
+                host.supervise(is_lost, revoked, relay).await
             }
         }
     }

@@ -3,18 +3,21 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
+use weft_cluster_agent::Load;
 use weft_common::address::connect_first;
 use weft_host::{Connection, Io};
-use weft_tunnel::messages::{AgentInstance, PeerHello, peer_hello};
+use weft_tls::self_issued::peer_fingerprint;
+use weft_tunnel::messages::{self, AgentInstance, IdentifiedRequest, PeerHello, PeerVerdict, peer_hello};
 use weft_tunnel::{DIRECT_ALPN, agent_tls_name};
 
 use super::DialContext;
@@ -28,6 +31,10 @@ use crate::weak_map::WeakMap;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for the TLS handshake. With [`CONNECT_TIMEOUT`], it leaves time for the relay before a grant expires.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The same for an agent that is the only choice left. Its kernel has accepted the connection, so it is probably just slow.
+const LAST_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long an agent that has not admitted a connection is left to a node, or tried last.
+const AVOIDED_FOR: Duration = Duration::from_secs(5);
 /// A heartbeat without a response is repeated on a new connection, because TCP's own retransmissions back off.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A blocked path is probed at doubling intervals up to this one.
@@ -81,8 +88,14 @@ pub(super) struct ServerAgent {
     instance: AgentInstance,
     /// The agent's address on the direct path.
     address: String,
-    pub(super) ca_pem: String,
-    tls: Arc<ClientConfig>,
+    pub(super) fingerprint: Vec<u8>,
+    /// Each open connection has a clone.
+    pub(super) open: Arc<()>,
+    identified_tls: Arc<ClientConfig>,
+    /// Set by the first grant. An agent of release 0.6 supports only this.
+    granted_tls: OnceLock<Arc<ClientConfig>>,
+    /// When it last failed to admit a connection, and whether its host was silent.
+    failure: Mutex<Option<(Instant, bool)>>,
     tls_name: ServerName<'static>,
     /// Set until a probe finds the direct path open, so that the workload waits for it only once.
     is_blocked: AtomicBool,
@@ -94,23 +107,65 @@ impl ServerAgent {
         context: Arc<DialContext>,
         instance: AgentInstance,
         address: String,
-        ca_pem: String,
+        fingerprint: &[u8],
     ) -> io::Result<ServerAgent> {
-        let roots = weft_tls::roots_in(&ca_pem).map_err(|reason| io::Error::other(format!("its CA {reason}")))?;
-        let mut tls =
-            weft_tls::client(&context.nodes.host, Arc::new(roots), &[DIRECT_ALPN]).map_err(io::Error::other)?;
+        let mut tls = context.nodes.key.client.clone();
         tls.resumption = Resumption::in_memory_sessions(TLS_SESSIONS_MAX);
         let tls_name = agent_tls_name(&instance.namespace, &instance.service).try_into().map_err(io::Error::other)?;
         Ok(ServerAgent {
             context,
             instance,
             address,
-            ca_pem,
-            tls: Arc::new(tls),
+            fingerprint: fingerprint.to_vec(),
+            open: Arc::default(),
+            identified_tls: Arc::new(tls),
+            granted_tls: OnceLock::new(),
+            failure: Mutex::default(),
             tls_name,
             is_blocked: AtomicBool::new(false),
             hosts: WeakMap::default(),
         })
+    }
+
+    /// Prepares for granted connections. `ca_pem` has the agent's fingerprint.
+    pub(super) fn trust(&self, ca_pem: &str) -> io::Result<()> {
+        if self.granted_tls.get().is_none() {
+            let roots = weft_tls::roots_in(ca_pem).map_err(|reason| io::Error::other(format!("its CA {reason}")))?;
+            let mut tls = weft_tls::client(&self.context.nodes.host, Arc::new(roots), &[DIRECT_ALPN])
+                .map_err(io::Error::other)?;
+            tls.resumption = Resumption::in_memory_sessions(TLS_SESSIONS_MAX);
+            self.granted_tls.get_or_init(|| Arc::new(tls));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the host was silent, if an attempt has just failed.
+    fn recent_failure(&self) -> Option<bool> {
+        self.failure.lock().filter(|(at, _)| at.elapsed() < AVOIDED_FOR).map(|(_, was_silent)| was_silent)
+    }
+
+    pub(super) fn load(&self) -> Load {
+        let has_failed = self.is_blocked.load(Ordering::Relaxed) || self.recent_failure().is_some();
+        Load { open: Arc::strong_count(&self.open) as u32 - 1, has_failed }
+    }
+
+    /// Connects on the direct path, and waits for the agent's verdict.
+    pub(super) async fn connect_identified(&self, hello: IdentifiedRequest, is_last: bool) -> io::Result<PeerStream> {
+        let fail = |was_silent| *self.failure.lock() = Some((Instant::now(), was_silent));
+        let (connection, in_mesh) =
+            self.dial().await.inspect_err(|error| fail(error.kind() == io::ErrorKind::TimedOut))?;
+        let admitting = async {
+            let mut io = self.secure(connection, None).await?;
+            messages::write(&mut io, &PeerHello { kind: Some(peer_hello::Kind::Identified(hello)) }).await?;
+            let PeerVerdict { refusal } = messages::read(&mut io).await?;
+            match refusal.is_empty() {
+                true => Ok(PeerStream::Direct(io, in_mesh)),
+                false => Err(io::Error::other(weft_common::text::escape(&refusal, &[]).to_string())),
+            }
+        };
+        let within = if is_last { LAST_HANDSHAKE_TIMEOUT } else { HANDSHAKE_TIMEOUT };
+        let admitted = timeout(within, admitting).await.unwrap_or_else(|late| Err(late.into()));
+        admitted.inspect(|_| *self.failure.lock() = None).inspect_err(|_| fail(false))
     }
 
     /// Connects on the direct path if that works, and otherwise through a node.
@@ -118,9 +173,13 @@ impl ServerAgent {
         if self.is_blocked.load(Ordering::Relaxed) {
             return self.connect_relayed(false).await;
         }
-        let error = match self.connect_directly().await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => error,
+        let error = match self.recent_failure() {
+            // The workload has already waited for this path.
+            Some(true) => io::ErrorKind::TimedOut.into(),
+            _ => match self.connect_directly().await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => error,
+            },
         };
 
         let stream = Box::pin(self.connect_relayed(false)).await?;
@@ -138,7 +197,7 @@ impl ServerAgent {
     }
 
     async fn connect_directly(&self) -> io::Result<PeerStream> {
-        self.secure(self.dial().await?).await
+        self.secure_path(self.dial().await?).await
     }
 
     async fn dial(&self) -> io::Result<(Connection, MeshAddress)> {
@@ -157,11 +216,20 @@ impl ServerAgent {
         timeout(CONNECT_TIMEOUT, dialling).await?
     }
 
-    async fn secure(&self, (connection, in_mesh): (Connection, MeshAddress)) -> io::Result<PeerStream> {
+    async fn secure_path(&self, (connection, in_mesh): (Connection, MeshAddress)) -> io::Result<PeerStream> {
+        let io = timeout(HANDSHAKE_TIMEOUT, self.secure(connection, self.granted_tls.get())).await??;
+        Ok(PeerStream::Direct(io, in_mesh))
+    }
+
+    /// Verifies the agent with `granted_tls`, or else by its fingerprint.
+    async fn secure(&self, connection: Connection, granted_tls: Option<&Arc<ClientConfig>>) -> io::Result<Box<dyn Io>> {
         weft_host::set_keepalive(&*connection.io, heartbeats::KEEPALIVE_SILENCE);
-        let connector = TlsConnector::from(self.tls.clone());
-        let handshake = connector.connect(self.tls_name.clone(), socket::for_tls(connection.io));
-        Ok(PeerStream::Direct(Box::new(timeout(HANDSHAKE_TIMEOUT, handshake).await??), in_mesh))
+        let connector = TlsConnector::from(granted_tls.unwrap_or(&self.identified_tls).clone());
+        let io = connector.connect(self.tls_name.clone(), socket::for_tls(connection.io)).await?;
+        if granted_tls.is_none() && peer_fingerprint(io.get_ref().1).is_none_or(|it| self.fingerprint != it) {
+            return Err(io::Error::other("another agent has the instance's address"));
+        }
+        Ok(Box::new(io))
     }
 
     async fn connect_relayed(&self, is_heartbeat: bool) -> io::Result<PeerStream> {
@@ -205,7 +273,7 @@ impl ServerAgent {
             Path::Direct => {
                 let dialled = self.dial().await?;
                 silence.end();
-                self.secure(dialled).await?
+                self.secure_path(dialled).await?
             }
             Path::Relayed => self.connect_relayed(true).await?,
         };
@@ -227,6 +295,7 @@ async fn probe_until_open(server: Weak<ServerAgent>) {
         let Some(server) = server.upgrade() else { return };
         if server.connect_directly().await.is_ok() {
             tracing::info!(address = server.instance.address, "an instance's agent is reachable again");
+            *server.failure.lock() = None;
             return server.is_blocked.store(false, Ordering::Relaxed);
         }
     }

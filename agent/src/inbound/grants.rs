@@ -1,4 +1,4 @@
-//! Admits the connections that nodes have granted.
+//! Carries the connections that nodes have granted, or the table has admitted.
 //!
 //! The agent connects to its workload before it confirms a grant, so the node can still choose another instance. The caller then
 //! claims that connection with the grant's secret.
@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt, split};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::timeout;
-use weft_host::{Connection, FairShares, Host};
-use weft_tunnel::messages::{self, CallerIdentity, GrantRequest, GrantResponse, PeerHello, peer_hello};
+use weft_host::{Connection, FairShare, FairShares, Host};
+use weft_tunnel::messages::{self, CallerIdentity, GrantRequest, GrantResponse, PeerHello, PeerVerdict, peer_hello};
 
-use super::callers::Callers;
+use super::callers::{Callers, Permission};
 use super::workload::WorkloadPort;
 use super::{CallerDialer, PeerTls, proxy_protocol};
 use crate::AgentTasks;
@@ -41,6 +41,13 @@ pub(super) struct Peer {
     pub(super) io: PeerTls,
     pub(super) remote: SocketAddr,
     pub(super) is_relayed: bool,
+}
+
+impl Peer {
+    /// An empty `refusal` admits the connection.
+    pub(super) async fn send_verdict(&mut self, refusal: String) -> io::Result<()> {
+        messages::write(&mut self.io, &PeerVerdict { refusal }).await
+    }
 }
 
 /// A claimed connection, and a guard that keeps its place at the listener.
@@ -127,7 +134,7 @@ impl Grants {
             Some(peer_hello::Kind::HeartbeatsOf(caller_id)) => {
                 self.callers.return_heartbeats(peer, caller_id.to_vec()).await
             }
-            None => Err(io::Error::other("its first message is unknown")),
+            Some(peer_hello::Kind::Identified(_)) | None => Err(io::Error::other("its first message is unknown")),
         }
     }
 
@@ -139,15 +146,14 @@ impl Grants {
         node: SocketAddr,
         responses: mpsc::Sender<GrantResponse>,
     ) {
-        let mut response = GrantResponse { id: request.id, ..GrantResponse::default() };
+        let response = GrantResponse { id: request.id, ..GrantResponse::default() };
         let identity = request.caller.clone().unwrap_or_default();
-        let workload = workload_name(&identity);
-        let share = self.shares.take(&workload, self.permits.available_permits() as u64);
-        let (Some(_share), Ok(_permit)) = (share, self.permits.try_acquire()) else {
-            response.failure =
-                format!("{workload} holds its share of the agent's {} connections", self.connections_max);
-            response.connections_max = self.connections_max;
-            return drop(responses.send(response).await);
+        let _place = match self.take_place(&identity) {
+            Ok(place) => place,
+            Err(failure) => {
+                let connections_max = self.connections_max;
+                return drop(responses.send(GrantResponse { failure, connections_max, ..response }).await);
+            }
         };
 
         let permission = self.callers.admit(&request, &port);
@@ -179,15 +185,68 @@ impl Grants {
         };
 
         let remote = peer.remote;
-        let host = permission.as_ref().map(|_| self.callers.watch_host(&request, &peer));
+        if let Err(error) = self.carry(&request, &port, peer, server, permission).await {
+            tracing::debug!(%remote, %error, "an inbound connection failed");
+        }
+    }
+
+    /// Runs from the table's admission of a connection to its end. The caller tries another instance if the workload refuses it.
+    pub(super) async fn serve_admitted(
+        &self,
+        request: GrantRequest,
+        port: Arc<WorkloadPort>,
+        mut peer: Peer,
+        is_probe: bool,
+    ) -> io::Result<()> {
+        let _place = match self.take_place(&request.caller.clone().unwrap_or_default()) {
+            Ok(place) => place,
+            Err(failure) => return peer.send_verdict(failure).await,
+        };
+        // The route to the registered address leads to the same server as the route to a node.
+        let registered = request.instance.as_ref().and_then(|instance| instance.address.parse().ok());
+        let route = registered.unwrap_or(peer.remote);
+        let mut connecting =
+            Box::pin(self.connect(&port, route, Some(peer.remote.ip()), request.dialled_ip.parse().ok()));
+        let prompt = match timeout(REFUSAL_WAIT, &mut connecting).await.ok().transpose() {
+            Ok(prompt) => prompt,
+            Err(error) => {
+                return peer.send_verdict(format!("the agent cannot connect to its application: {error}")).await;
+            }
+        };
+        peer.send_verdict(String::new()).await?;
+        if is_probe {
+            return Ok(());
+        }
+        let (server, _in_mesh) = match prompt {
+            Some(connected) => connected,
+            None => connecting.await?,
+        };
+        self.carry(&request, &port, peer, server, self.callers.admit(&request, &port)).await
+    }
+
+    fn take_place(&self, caller: &CallerIdentity) -> Result<(FairShare, SemaphorePermit<'_>), String> {
+        let workload = workload_name(caller);
+        let share = self.shares.take(&workload, self.permits.available_permits() as u64);
+        let place = share.zip(self.permits.try_acquire().ok());
+        place.ok_or_else(|| format!("{workload} holds its share of the agent's {} connections", self.connections_max))
+    }
+
+    /// Without a `permission`, a node relays the connection and supervises it.
+    async fn carry(
+        &self,
+        request: &GrantRequest,
+        port: &WorkloadPort,
+        peer: Peer,
+        server: Connection,
+        permission: Option<Arc<Permission>>,
+    ) -> io::Result<()> {
+        let host = permission.as_ref().map(|_| self.callers.watch_host(request, &peer));
+        let identity = request.caller.clone().unwrap_or_default();
         let is_lost = &AtomicBool::new(false);
-        let relay = relay(peer, server, &port, &identity, is_lost);
-        let ended = match permission.zip(host) {
+        let relay = relay(peer, server, port, &identity, is_lost);
+        match permission.zip(host) {
             Some((permission, host)) => host.supervise(is_lost, permission.revoked.cancelled(), relay).await,
             None => relay.await,
-        };
-        if let Err(error) = ended {
-            tracing::debug!(%remote, %error, "an inbound connection failed");
         }
     }
 

@@ -1,11 +1,9 @@
-//! Accepts TLS connections from nodes and from the agents that they have admitted, and relays them to the workload.
-//!
-//! The certificate comes from a CA that exists only while the agent starts. Nodes trust it for this instance alone, so neither another
-//! agent nor the next owner of this address can pose as the workload.
+//! Accepts TLS connections from nodes and from other agents, and relays them to the workload.
 
 mod caller_address;
 mod callers;
 mod grants;
+mod identified;
 mod listeners;
 mod ports;
 mod proxy_protocol;
@@ -25,18 +23,21 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::io::InspectWriter;
 use weft_host::{Connection, ConnectionPermit, Host, Io, Listener};
-use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
-use weft_tunnel::messages::{self, PeerHello};
-use weft_tunnel::{CHECK_ALPN, DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED};
+use weft_tls::{ClientAuth, Credentials, PkiError};
+use weft_tunnel::messages::{self, IdentifiedRequest, PeerHello, peer_hello};
+use weft_tunnel::{CHECK_ALPN, DIRECT_ALPN, GRANTS_ALPN, IDENTIFIED_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED};
 
 use crate::bypasses::MeshAddress;
+use crate::control::ControlConnection;
 use crate::nodes::NodeDialer;
 use crate::socket::{self, PlainSocket};
+use crate::state::OwnKey;
 use crate::{AgentTasks, INBOUND_LIMITS, heartbeats};
 pub(crate) use caller_address::CallerDialer;
 pub use caller_address::{FLIPPED_PORT_BIT, SourceRules};
 pub(crate) use grants::Grants;
 use grants::{Peer, REFUSAL_WAIT};
+use identified::Signatures;
 pub(crate) use ports::WorkloadPorts;
 pub use starts::ListListeners;
 pub(crate) use starts::ServerStarts;
@@ -49,8 +50,8 @@ type PeerTls = Box<TlsStream<Box<dyn Io>>>;
 pub(crate) struct InboundRelay {
     host: Arc<dyn Host>,
     pub(crate) tasks: AgentTasks,
-    pub(crate) ca_pem: String,
-    certificate: IssuedCertificate,
+    pub(crate) key: Arc<OwnKey>,
+    control: Arc<ControlConnection>,
     ports: WorkloadPorts,
     /// `None` until the cluster's CAs are known.
     for_nodes: watch::Sender<Option<NodeConfigs>>,
@@ -64,6 +65,7 @@ pub(crate) struct InboundRelay {
 pub(crate) struct NodeConfigs {
     for_calls: Arc<ServerConfig>,
     for_grants: Arc<ServerConfig>,
+    signatures: Arc<Signatures>,
 }
 
 /// The purpose of a connection.
@@ -74,21 +76,21 @@ enum Purpose {
     Check,
     /// A node's grant channel.
     Grants,
-    /// Another agent's connection, or its heartbeats.
+    /// Another agent's request for a connection by the table.
+    Identified(IdentifiedRequest),
+    /// Another agent's granted connection, or its heartbeats.
     Peer { hello: PeerHello, is_relayed: bool },
 }
 
 impl InboundRelay {
     pub(crate) fn new(
-        host: Arc<dyn Host>,
+        control: Arc<ControlConnection>,
         ports: WorkloadPorts,
         tasks: AgentTasks,
         grants: Grants,
     ) -> Result<InboundRelay, PkiError> {
-        let authority = Authority::create(&*host, "agent")?;
-        let ca_pem = authority.issued().cert_pem;
-        let certificate = authority.issue(&*host, "agent", &ports.tls_names(), &[])?;
-        let credentials = weft_tls::credentials(&ca_pem, &certificate)?;
+        let (host, key) = (control.nodes.host.clone(), control.nodes.key.clone());
+        let credentials = weft_tls::credentials(&key.ca_pem, &key.certificate)?;
         let mut for_agents =
             weft_tls::server(&host, &credentials, ClientAuth::Disabled, &[DIRECT_ALPN]).map_err(invalid)?;
         for_agents.send_tls13_tickets = 2;
@@ -96,8 +98,8 @@ impl InboundRelay {
             grants: Arc::new(grants),
             host,
             tasks,
-            ca_pem,
-            certificate,
+            key,
+            control,
             ports,
             for_nodes: watch::Sender::new(None),
             for_agents: Arc::new(for_agents),
@@ -132,14 +134,15 @@ impl InboundRelay {
 
     fn node_configs(&self, roots: RootCertStore) -> Result<NodeConfigs, PkiError> {
         let credentials =
-            Credentials { roots: Arc::new(roots), ..weft_tls::credentials(&self.ca_pem, &self.certificate)? };
+            Credentials { roots: Arc::new(roots), ..weft_tls::credentials(&self.key.ca_pem, &self.key.certificate)? };
         let mut for_calls =
             weft_tls::server(&self.host, &credentials, ClientAuth::RequiredWithTls13, &[]).map_err(invalid)?;
         // Nodes do not resume sessions with instances.
         for_calls.send_tls13_tickets = 0;
         let mut for_grants = for_calls.clone();
         for_grants.alpn_protocols = vec![GRANTS_ALPN.to_vec(), RELAYED_ALPN.to_vec()];
-        Ok(NodeConfigs { for_calls: Arc::new(for_calls), for_grants: Arc::new(for_grants) })
+        let signatures = Arc::new(Signatures::new(credentials.roots));
+        Ok(NodeConfigs { for_calls: Arc::new(for_calls), for_grants: Arc::new(for_grants), signatures })
     }
 
     /// Waits until nodes can be recognised.
@@ -167,6 +170,7 @@ impl InboundRelay {
         let alpn = start.client_hello().alpn().and_then(|mut offered| offered.next()).unwrap_or_default().to_vec();
         let config = match &alpn[..] {
             DIRECT_ALPN => self.for_agents.clone(),
+            IDENTIFIED_ALPN => self.key.server.clone(),
             GRANTS_ALPN | RELAYED_ALPN => self.ready().await.for_grants,
             _ => self.ready().await.for_calls,
         };
@@ -174,6 +178,10 @@ impl InboundRelay {
         let mut io = Box::new(start.into_stream(config).await?);
         let purpose = match &alpn[..] {
             DIRECT_ALPN => Purpose::Peer { hello: messages::read(&mut io).await?, is_relayed: false },
+            IDENTIFIED_ALPN => match messages::read(&mut io).await? {
+                PeerHello { kind: Some(peer_hello::Kind::Identified(request)) } => Purpose::Identified(request),
+                hello => Purpose::Peer { hello, is_relayed: false },
+            },
             RELAYED_ALPN => Purpose::Peer { hello: messages::read(&mut io).await?, is_relayed: true },
             GRANTS_ALPN => Purpose::Grants,
             CHECK_ALPN => Purpose::Check,
@@ -189,6 +197,9 @@ impl InboundRelay {
             Purpose::Calls => self.tasks.connections.track_future(self.relay_calls(io, &*port?, remote)).await,
             Purpose::Check => tokio::time::timeout(HANDSHAKE_TIMEOUT, self.check(io, &*port?, remote)).await?,
             Purpose::Grants => Box::pin(self.grants.serve_channel(io, &port?, remote)).await,
+            Purpose::Identified(request) => {
+                self.serve_identified(Peer { io, remote, is_relayed: false }, request).await
+            }
             // Its grant has selected the port.
             Purpose::Peer { hello, is_relayed } => self.grants.serve_peer(Peer { io, remote, is_relayed }, hello).await,
         }

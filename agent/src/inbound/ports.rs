@@ -38,7 +38,7 @@ impl WorkloadPorts {
     }
 
     /// Returns the names for the agent's certificate.
-    pub(super) fn tls_names(&self) -> Vec<String> {
+    pub(crate) fn tls_names(&self) -> Vec<String> {
         match self {
             WorkloadPorts::Served(ports) => ports.keys().cloned().collect(),
             WorkloadPorts::OfPod { .. } => vec![format!("*{AGENT_DOMAIN}")],

@@ -1,4 +1,5 @@
-//! Serves an agent's control connection, on which the node admits and supervises direct connections (ADR 046).
+//! Serves an agent's control connection, on which the node sends its table, and admits and supervises direct
+//! connections (ADR 046, ADR 055).
 //!
 //! Each connection has a task, which ends when the agent closes it or the control connection ends. The agent's connections do not end
 //! with that: it reports them to another node.
@@ -20,7 +21,7 @@ use weft_proto::v1::Error;
 use weft_tls::PrefixedIo;
 use weft_tunnel::messages::{
     self, AgentInstance, AgentMessage, Bypass, CallerIdentity, CapturedChange, DirectRoute, NodeMessage, PodAgent,
-    Supervise, agent_message, node_message,
+    Supervise, TableVersion, agent_message, node_message,
 };
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
@@ -67,11 +68,15 @@ pub struct CapturedAddresses {
 
 /// Decides on direct connections.
 pub trait ControlBackend: Send + Sync {
-    /// Checks that this node's registry is recent enough to end connections by.
+    /// Checks that this node's registry is recent enough to end connections by, or else that the agent `accepts_isolated`.
     ///
     /// # Errors
-    /// `NOT_READY`, or `UNKNOWN_SERVICE` below feature level 6, as from an older node.
-    fn check_current(&self) -> Result<(), Error>;
+    /// `NOT_READY`.
+    fn check_current(&self, accepts_isolated: Option<TableVersion>) -> Result<(), Error>;
+    /// Sends the agent its table, and each change of it, until `outgoing` closes.
+    fn send_table<'a>(&'a self, agent: &'a ControlAgent, outgoing: &'a mpsc::Sender<NodeMessage>) -> BoxFuture<'a, ()>;
+    /// Counts a connection that the agents' tables have admitted.
+    fn count(&self, caller: &Caller, to: &AgentInstance);
     /// Returns a caller's principal and groups.
     fn identity(&self, caller: &Caller) -> Vec<String>;
     /// Admits a direct connection, or returns `None` if the destination needs a tunnel.
@@ -84,7 +89,7 @@ pub trait ControlBackend: Send + Sync {
     /// Fails if the destination is an instance or a TCP service that is down, or a TCP service that `caller` may not reach.
     fn probe<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, Result<(), Error>>;
     /// Counts an open connection of the agent. Resolves when `caller` may no longer have it.
-    fn adopt<'a>(&'a self, agent: &'a ControlAgent, caller: Caller, to: &'a AgentInstance) -> BoxFuture<'a, Error>;
+    fn adopt<'a>(&'a self, agent: &'a ControlAgent, caller: Caller, open: &'a Supervise) -> BoxFuture<'a, Error>;
     /// Resolves when `caller` may no longer reach an instance, if the agent may serve it.
     fn watch<'a>(
         &'a self,
@@ -122,7 +127,9 @@ impl ClientListener {
         backend: Arc<dyn TunnelBackend>,
         stop: CancellationToken,
     ) {
-        let response = TunnelResponse { identity: backend.identity(&agent.caller), ..TunnelResponse::default() };
+        let has_table = !agent.request.fingerprint.is_empty();
+        let response =
+            TunnelResponse { identity: backend.identity(&agent.caller), has_table, ..TunnelResponse::default() };
         if weft_tunnel::respond(&mut io, &response).await.is_err() {
             return;
         }
@@ -137,6 +144,7 @@ impl ClientListener {
             ended = session.read_messages(from_agent) => ended,
             ended = messages::write_all(to_agent, queue) => ended,
             () = session.send_captured_addresses(), if session.agent.request.captures => Ok(()),
+            () = session.backend.send_table(&session.agent, &session.outgoing), if has_table => Ok(()),
             reason = self.inner.access.session_ended(&session.agent.request.token, caller.clone(), caller, no_renewals) => {
                 Err(io::Error::other(reason.message))
             }
@@ -174,14 +182,24 @@ impl ControlSession {
                     Err(error) => self.send(id, failed(error.into())).await,
                 },
                 Some(Kind::Supervise(request)) => {
-                    // Another node may have the memory for it.
-                    let (entry, closed) = self.admit().map_err(|error| io::Error::other(error.message))?;
+                    if let Some(instance) = request.instance.as_ref().filter(|_| request.is_new) {
+                        self.backend.count(&self.agent.caller, instance);
+                    }
+                    let (entry, closed) = match self.admit() {
+                        Ok(admitted) => admitted,
+                        // The server's agent has the connection watched too.
+                        Err(_) if request.caller.is_none() => continue,
+                        // Another node may have the memory for it.
+                        Err(error) => return Err(io::Error::other(error.message)),
+                    };
                     entries.insert(id, entry);
                     self.listener.inner.tasks.spawn("direct connection", self.clone().supervise(id, request, closed));
                 }
                 Some(Kind::Close(_)) => drop(entries.remove(&id)),
                 Some(Kind::Ping(_)) => {
-                    self.backend.check_current().map_err(|error| io::Error::other(error.message))?;
+                    self.backend
+                        .check_current(self.agent.request.accepts_isolated)
+                        .map_err(|error| io::Error::other(error.message))?;
                     self.send(id, node_message::Kind::Pong(true)).await;
                 }
                 Some(Kind::Bypasses(report)) => self.backend.record_bypasses(&self.agent, report.bypasses),
@@ -240,7 +258,7 @@ impl ControlSession {
             Err(rejection) => return self.send(id, failed(rejection)).await,
         };
 
-        let instance = route.instance.clone().unwrap_or_default();
+        let granted = Supervise { instance: route.instance.clone(), ..Supervise::default() };
         self.send(id, node_message::Kind::Granted(route)).await;
         let reason = tokio::select! {
             biased;
@@ -253,7 +271,7 @@ impl ControlSession {
         // A call also ends if this node can no longer tell whether it is permitted. Only a denial ends the connection.
         match reason.filter(weft_auth::is_refusal) {
             Some(denial) => self.send(id, node_message::Kind::Revoked(denial)).await,
-            None => self.report_denial(id, self.backend.adopt(&self.agent, caller, &instance), closed).await,
+            None => self.report_denial(id, self.backend.adopt(&self.agent, caller, &granted), closed).await,
         }
     }
 
@@ -274,8 +292,8 @@ impl ControlSession {
     }
 
     async fn supervise(self: Arc<Self>, id: u64, request: Supervise, closed: oneshot::Receiver<()>) {
-        let instance = request.instance.unwrap_or_default();
         if let Some(caller) = &request.caller {
+            let instance = request.instance.clone().unwrap_or_default();
             return self.report_denial(id, self.backend.watch(&self.agent, caller, &instance), closed).await;
         }
 
@@ -283,9 +301,11 @@ impl ControlSession {
         match self.caller_with(&request.token).await {
             Ok(caller) => {
                 let caller = Caller { via: connected.via(), ..caller };
-                self.report_denial(id, self.backend.adopt(&self.agent, caller, &instance), closed).await
+                self.report_denial(id, self.backend.adopt(&self.agent, caller, &request), closed).await
             }
-            Err(denial) if weft_auth::is_refusal(&denial) => self.send(id, node_message::Kind::Revoked(denial)).await,
+            Err(denial) if weft_auth::is_refusal(&denial) && self.backend.check_current(None).is_ok() => {
+                self.send(id, node_message::Kind::Revoked(denial)).await;
+            }
             Err(error) => tracing::debug!(error = error.message, "only the server's agent supervises a connection"),
         }
     }

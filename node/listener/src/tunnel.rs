@@ -150,7 +150,7 @@ impl ClientListener {
         }
         // An outdated registry could deny a valid caller, whose agent would then close all its connections.
         if request.destination == CONTROL_API
-            && let Err(rejection) = backend.check_current()
+            && let Err(rejection) = backend.check_current(request.accepts_isolated)
         {
             return finish(io, Err(rejection)).await;
         }
@@ -206,11 +206,22 @@ impl ClientListener {
         let retirement = retire(redirected, stop.clone(), matches!(target, TunnelTarget::Frontend(_)));
         let session_ended =
             listener.access.session_ended(&token, tunnel.caller.clone(), session, control.token.subscribe());
+        let mut is_draining = control.is_draining.clone();
+        let drains = matches!(target, TunnelTarget::Requests(_)).then(|| stop.clone());
         let mut ended = pin!(async {
+            let drain = async {
+                if let Some(stop) = drains
+                    && is_draining.wait_for(|is_draining| *is_draining).await.is_ok()
+                {
+                    stop.cancel();
+                }
+                pending().await
+            };
             tokio::select! {
                 biased;
                 reason = session_ended => reason,
                 reason = retirement => reason,
+                reason = drain => reason,
             }
         });
         let serving = async {

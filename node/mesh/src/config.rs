@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use weft_host::InvalidSetting;
+use weft_net::endpoint::InstanceEndpoint;
 
+const CONNECTIONS_MAX_DEFAULT: usize = 16;
 /// Upper bound for `hops_max`, because nodes encode the hop count with two digits.
 pub(crate) const HOPS_MOST: u32 = 99;
 /// Upper bound for `header_bytes_max`.
@@ -32,10 +34,12 @@ pub struct CallsConfig {
     /// a cluster on loopback. `all`: also the others, in plaintext instead of over an encrypted link. `off`: none.
     pub direct: DirectCalls,
     /// Time limit for connecting to an instance (DNS, TCP, TLS and the first HTTP/2 response), and for waiting for a peer
-    /// connection to its home node. The call itself is limited by the client's deadline or the service's timeout.
+    /// connection to its home node. An agent has 15 s more once TCP has connected. The call itself is limited by the client's
+    /// deadline or the service's timeout.
     #[serde(with = "humantime_serde")]
     pub connect_timeout: Duration,
-    /// Maximum number of HTTP/2 connections per instance. Calls beyond their capacity wait.
+    /// Maximum number of HTTP/2 connections per instance. Calls beyond their capacity wait. Unless it is changed, an
+    /// instance with an agent can have half of `calls.connections_total_max`.
     pub connections_max: usize,
     /// Maximum number of connections per instance on which it has stopped reading requests. They do not count towards
     /// `calls.connections_max`. At the limit, the requests that have waited longest are aborted.
@@ -117,7 +121,7 @@ impl Default for CallsConfig {
         CallsConfig {
             direct: DirectCalls::Secure,
             connect_timeout: Duration::from_secs(1),
-            connections_max: 16,
+            connections_max: CONNECTIONS_MAX_DEFAULT,
             stalled_connections_max: 256,
             connections_total_max: 4_096,
             thrift_connections_max: 256,
@@ -148,6 +152,16 @@ impl Default for CallsConfig {
 }
 
 impl CallsConfig {
+    /// Returns an instance's limit of HTTP/2 connections. An application had none before it got an agent.
+    pub(crate) fn connections_max_for(&self, endpoint: &InstanceEndpoint) -> usize {
+        match self.connections_max {
+            CONNECTIONS_MAX_DEFAULT if endpoint.is_agent() => {
+                CONNECTIONS_MAX_DEFAULT.max(self.connections_total_max as usize / 2)
+            }
+            chosen => chosen,
+        }
+    }
+
     /// Validates the settings.
     ///
     /// # Errors

@@ -85,7 +85,7 @@ pub use protocols::http1::trusted::{remove_origin_headers, remove_trusted_header
 pub use protocols::http1::{Http1Pool, HttpRequest, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
 pub use protocols::http2::pool::Http2Pool;
 pub use protocols::http2::unary::UnaryError;
-pub use protocols::tcp::{TcpCaller, TcpConnection, TcpPath, accepts_grants};
+pub use protocols::tcp::{TcpCaller, TcpConnection, TcpPath};
 pub use protocols::thrift::{SessionCall, ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse, ThriftSession};
 pub use proxy::buffered::BufferedResponse;
 pub use proxy::pushback::parse_retry_after;
@@ -194,6 +194,7 @@ pub struct PoolContext {
     /// Limits the connections to instances (`calls.connections_total_max`).
     connection_permits: Arc<Semaphore>,
     failed: OnFailed,
+    view: watch::Receiver<Arc<ClusterView>>,
 }
 
 impl CallRouter {
@@ -241,6 +242,7 @@ impl CallRouter {
             unread,
             connection_permits,
             failed,
+            view: view.clone(),
         });
         Arc::new(CallRouter {
             me: links.me().id,

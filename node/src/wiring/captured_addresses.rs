@@ -6,67 +6,20 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
 use weft_cluster_registry::registry::{State, claimed_addresses, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::key_hash;
 use weft_common::rng::mix;
-use weft_host::Tasks;
 use weft_listener::CapturedAddresses;
 use weft_proto::internal::v1::InstanceRecord;
 
 use super::destinations::{configured_aliases, discovered_aliases};
 
-/// The pause after each computation, which batches the changes of a rollout.
-const PAUSE: Duration = Duration::from_millis(50);
 /// Agents learn of further addresses that are down from their first connection.
 const DOWN_MAX: usize = 32;
 
-/// The latest addresses. They are computed only while an agent follows them.
-#[derive(Clone)]
-pub(super) struct CapturedAddressFeed {
-    latest: watch::Sender<Option<CapturedAddresses>>,
-    subscribed: Arc<Notify>,
-}
-
-impl CapturedAddressFeed {
-    pub(super) fn subscribe(&self) -> watch::Receiver<Option<CapturedAddresses>> {
-        let receiver = self.latest.subscribe();
-        self.subscribed.notify_one();
-        receiver
-    }
-
-    async fn follow(self, mut views: watch::Receiver<Arc<ClusterView>>) {
-        loop {
-            if self.latest.is_closed() {
-                self.latest.send_replace(None);
-                self.subscribed.notified().await;
-            }
-            let view = views.borrow_and_update().clone();
-            let current = Some(compute(&view));
-            drop(view);
-            if *self.latest.borrow() != current {
-                self.latest.send_replace(current);
-            }
-
-            tokio::time::sleep(PAUSE).await;
-            if views.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-}
-
-/// Starts the task that follows `views` until the node stops.
-pub(super) fn publish(views: watch::Receiver<Arc<ClusterView>>, tasks: &Tasks) -> CapturedAddressFeed {
-    let feed = CapturedAddressFeed { latest: watch::Sender::new(None), subscribed: Arc::default() };
-    tasks.spawn("captured addresses", feed.clone().follow(views));
-    feed
-}
-
-fn compute(view: &ClusterView) -> CapturedAddresses {
+pub(super) fn compute(view: &ClusterView) -> CapturedAddresses {
     let registry = &view.registry;
     let mut addresses: BTreeSet<SocketAddr> = registry.instances().flat_map(|it| claimed_addresses(it)).collect();
     let mut hash = 0;

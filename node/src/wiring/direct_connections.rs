@@ -2,52 +2,58 @@
 
 use std::future::pending;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use weft_api::error;
-use weft_cluster_base::SERVING_LEVEL_MIN;
+use weft_cluster_agent::{accepts_grants, is_server};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::Millis;
-use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::access;
 use weft_cluster_registry::registry::names;
-use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_listener::{CapturedAddresses, ControlAgent, ControlBackend, DirectConnection, TunnelRejection};
-use weft_mesh::{TcpCaller, TcpConnection, TcpPath, accepts_grants};
-use weft_proto::v1::{Error, ErrorCode, Permission};
+use weft_mesh::{TcpCaller, TcpConnection, TcpPath};
+use weft_proto::v1::{Error, ErrorCode};
 use weft_tunnel::TunnelRequest;
-use weft_tunnel::messages::{AgentInstance, Bypass, CallerIdentity, PodAgent};
+use weft_tunnel::messages::{AgentInstance, Bypass, CallerIdentity, NodeMessage, PodAgent, Supervise, TableVersion};
 
+use super::agent_feed::is_current;
 use super::destinations;
 use super::tunnels::MeshTunnels;
 
-fn is_server(view: &ClusterView, caller: &Caller, instance: &AgentInstance) -> bool {
-    let is_own_pod = access::bound_pod(caller).is_some_and(|(namespace, pod)| {
-        let service = view.registry.service(&instance.namespace, &instance.service);
-        let is_near =
-            namespace == instance.namespace || service.is_some_and(|it| it.instance_at(&instance.address).is_some());
-        is_near && view.registry.pod_agents_at(namespace, &instance.address).any(|agent| agent.pod == pod)
-    });
-    is_own_pod
-        || access::permits(view, caller, Permission::Serve, Resource::Service(&instance.namespace, &instance.service))
-}
-
 impl MeshTunnels {
-    fn tcp_caller(&self, agent: &ControlAgent, caller: Caller) -> TcpCaller {
+    pub(super) fn tcp_caller(&self, agent: &ControlAgent, caller: Caller) -> TcpCaller {
         let time_left = agent.certificate_expires_at.map(|at| at - Instant::now());
         let certificate_expiry =
             time_left.map(|left| Millis(self.host.wall().0.saturating_add(left.as_millis() as i64)));
         TcpCaller { caller, agent_id: agent.request.agent_id.clone(), certificate_expiry, dialled_ip: None }
     }
+
+    /// An outdated registry could deny a valid caller.
+    async fn await_current(&self) {
+        if self.view.clone().wait_for(|view| is_current(view)).await.is_err() {
+            pending().await
+        }
+    }
 }
 
 impl ControlBackend for MeshTunnels {
-    fn check_current(&self) -> Result<(), Error> {
+    fn check_current(&self, accepts_isolated: Option<TableVersion>) -> Result<(), Error> {
         let view = self.view.borrow();
-        if view.is_starting() || view.is_registry_stale() || view.registry.level() < SERVING_LEVEL_MIN {
-            return Err(error(ErrorCode::NotReady, "this node has not caught up with its cluster"));
+        if is_current(&view) || accepts_isolated.is_some_and(|version| self.feed.has_last_known_rules(&view, version)) {
+            return Ok(());
         }
-        Ok(())
+        Err(error(ErrorCode::NotReady, "this node has not caught up with its cluster"))
+    }
+
+    fn send_table<'a>(&'a self, agent: &'a ControlAgent, outgoing: &'a mpsc::Sender<NodeMessage>) -> BoxFuture<'a, ()> {
+        Box::pin(self.follow_table(agent, outgoing))
+    }
+
+    fn count(&self, caller: &Caller, to: &AgentInstance) {
+        if to.service.starts_with(names::TCP) {
+            self.calls.count_tcp(caller, to);
+        }
     }
 
     fn identity(&self, caller: &Caller) -> Vec<String> {
@@ -90,12 +96,14 @@ impl ControlBackend for MeshTunnels {
         })
     }
 
-    fn adopt<'a>(&'a self, agent: &'a ControlAgent, caller: Caller, to: &'a AgentInstance) -> BoxFuture<'a, Error> {
+    fn adopt<'a>(&'a self, agent: &'a ControlAgent, caller: Caller, open: &'a Supervise) -> BoxFuture<'a, Error> {
         Box::pin(async move {
+            let to = &open.instance.clone().unwrap_or_default();
             if !to.service.starts_with(names::TCP) {
                 return error(ErrorCode::PermissionDenied, "only TCP services have direct connections");
             }
-            self.calls.adopt_tcp(&self.tcp_caller(agent, caller), to).await
+            self.await_current().await;
+            self.calls.adopt_tcp(&self.tcp_caller(agent, caller), to, open.has_current_identity).await
         })
     }
 
@@ -108,7 +116,7 @@ impl ControlBackend for MeshTunnels {
         Box::pin(async move {
             // Only a service's servers may learn who can call it.
             let mut views = self.view.clone();
-            if views.wait_for(|view| is_server(view, &agent.caller, to)).await.is_err() {
+            if views.wait_for(|view| is_current(view) && is_server(view, &agent.caller, to)).await.is_err() {
                 return pending().await;
             }
             self.calls.watch_tcp(caller, to).await
@@ -120,7 +128,7 @@ impl ControlBackend for MeshTunnels {
     }
 
     fn captured_addresses(&self) -> watch::Receiver<Option<CapturedAddresses>> {
-        self.captured.subscribe()
+        self.feed.captured()
     }
 
     fn record_bypasses(&self, agent: &ControlAgent, bypasses: Vec<Bypass>) {

@@ -24,11 +24,13 @@ use weft_frontend_grpc::topics::TopicsService;
 use weft_frontend_grpc::traffic::TrafficService;
 use weft_frontend_grpc::{HealthService, ReflectionService};
 use weft_frontend_kafka::KafkaListener;
+use weft_kubernetes_node::Announcements;
 use weft_mesh::{CallProxy, Http2Pool};
 use weft_net::budget::MemoryBudget;
 use weft_tls::{CertificateMetrics, ServerTls};
 
 use super::NodeContext;
+use super::agent_feed::{AgentFeed, FeedInputs};
 use super::api::AdminApi;
 use super::instance_addresses::AddressVerifier;
 use super::local::Ports;
@@ -65,20 +67,25 @@ pub(super) fn open(
     let admin_token_registered = api.admin_token_registered.clone();
     let access = api.access.clone();
     let thrift = thrift_listener(context, planes, api, json, tls.thrift);
+    let announcements = Announcements::new(peers.registry.clone(), planes.dialer.clone(), config.kubernetes.clone());
+    let (copies, private_copies) = tokio::sync::watch::channel(None);
+    if config.kubernetes.services && config.access.service_accounts {
+        tasks
+            .for_clients()
+            .spawn("discovery without a majority", announcements.clone().discover_without_majority(copies));
+    }
+    let inputs = FeedInputs { views: peers.view.clone(), private_copies, policies: planes.network_policies.clone() };
     let tunnels = MeshTunnels {
         calls: planes.calls.http.clone(),
         host: host.clone(),
         addresses: AddressVerifier::new(planes.dialer.clone()),
-        announcements: weft_kubernetes_node::Announcements {
-            registry: peers.registry.clone(),
-            dialer: planes.dialer.clone(),
-            discovery: config.kubernetes.clone(),
-        },
+        announcements,
         network_policies: planes.network_policies.clone(),
         ca_file: config.tls.ca.clone(),
         own_ports,
         view: peers.view.clone(),
-        captured: super::captured_addresses::publish(peers.view.clone(), &tasks.for_clients()),
+        feed: AgentFeed::start(inputs, &tasks.for_clients()),
+        dialer: planes.dialer.clone(),
         kafka: kafka.clone(),
         thrift: thrift.clone(),
         stop: stopping.listeners.clone(),

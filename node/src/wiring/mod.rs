@@ -1,5 +1,7 @@
 //! Starts a node in steps. Each step creates components and passes them to the next. No other module knows all components.
 
+mod agent_feed;
+mod agent_tables;
 mod api;
 mod auth;
 mod captured_addresses;

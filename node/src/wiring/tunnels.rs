@@ -24,7 +24,7 @@ use weft_mesh::{CallProxy, Http1Pool, TcpCaller, TcpConnection, TcpPath};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_tunnel::{AGENT_RELAY, KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
 
-use super::captured_addresses::CapturedAddressFeed;
+use super::agent_feed::AgentFeed;
 use super::destinations::{self, TunnelDestination};
 use super::instance_addresses::AddressVerifier;
 use super::local::Ports;
@@ -39,7 +39,9 @@ pub(super) struct MeshTunnels {
     pub(super) ca_file: PathBuf,
     pub(super) own_ports: BTreeMap<u32, String>,
     pub(super) view: watch::Receiver<Arc<ClusterView>>,
-    pub(super) captured: CapturedAddressFeed,
+    pub(super) feed: AgentFeed,
+    /// Has the node's key.
+    pub(super) dialer: weft_net::endpoint::Dialer,
     pub(super) kafka: KafkaListener,
     pub(super) thrift: ThriftListener,
     pub(super) stop: CancellationToken,

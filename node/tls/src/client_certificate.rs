@@ -38,6 +38,11 @@ impl ClientCertificate {
         Ok(Some(Arc::new(ClientCertificate { files, initial, current, metrics: CertificateMetrics::default() })))
     }
 
+    /// Signs `message` with the current key. Returns `None` if the key cannot sign.
+    pub fn sign(&self, message: &[u8]) -> Option<crate::Signature> {
+        crate::Signature::create(&self.current.read(), message)
+    }
+
     /// Registers the certificate's metrics.
     pub fn register(&self, registry: &mut Registry) {
         let CertificateMetrics { days_left, refused } = &self.metrics;

@@ -24,6 +24,8 @@ mod metrics;
 mod prefixed_io;
 mod rollover;
 mod rustls_config;
+pub mod self_issued;
+mod signature;
 pub mod testing;
 mod watch;
 
@@ -42,6 +44,7 @@ pub use metrics::CertificateMetrics;
 pub use prefixed_io::PrefixedIo;
 pub use rollover::Rollover;
 pub use rustls_config::{ClientAuth, HTTP1, HTTP2, HostClock, RustlsConfigError, client, provider, server};
+pub use signature::Signature;
 pub use watch::watch;
 
 /// The longest node name, as in DNS.

@@ -121,6 +121,6 @@ fn owned(alpn: &[&[u8]]) -> Vec<Vec<u8>> {
     alpn.iter().map(|name| name.to_vec()).collect()
 }
 
-fn rejected(error: impl ToString) -> RustlsConfigError {
+pub(crate) fn rejected(error: impl ToString) -> RustlsConfigError {
     RustlsConfigError(error.to_string())
 }

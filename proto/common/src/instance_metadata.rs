@@ -4,3 +4,5 @@
 pub const DRAINING_KEY: &str = "weft.draining";
 /// The key of an instance whose agent accepts grants, and therefore direct connections. Its value is ignored.
 pub const GRANTS_KEY: &str = "weft.grants";
+/// The end of the TLS name of an instance that has an agent. A node presents its cluster certificate to such an instance.
+pub const AGENT_DOMAIN: &str = ".agent.weft.invalid";

@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 pub use node_end::{TunnelControl, TunnelIo};
 pub use relay::{relay, relay_to_node};
+pub use weft_common::instance_metadata::AGENT_DOMAIN;
 pub use weft_proto::internal::v1::{TunnelRequest, TunnelResponse};
 
 /// The first bytes of a tunnel, ending with its version. Neither HTTP nor TLS starts with the first.
@@ -42,10 +43,10 @@ pub const RELAYED_ALPN: &[u8] = b"weft-relayed";
 pub const CHECK_ALPN: &[u8] = b"weft-check";
 /// The ALPN identifier of a connection between two agents. It starts with a `PeerHello`.
 pub const DIRECT_ALPN: &[u8] = b"weft-direct";
+/// The same for a connection that their tables admit. Both agents present their certificates.
+pub const IDENTIFIED_ALPN: &[u8] = b"weft-identified";
 /// The byte that an agent sends to a node after TLS, once it has verified the node and connected to its workload.
 pub const WORKLOAD_CONNECTED: u8 = 1;
-/// The end of the names in agents' certificates. A node presents its cluster certificate to an instance with such a name.
-pub const AGENT_DOMAIN: &str = ".agent.weft.invalid";
 /// The port of the agent in a Kubernetes pod.
 pub const POD_AGENT_PORT: u16 = 7410;
 

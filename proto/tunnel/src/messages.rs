@@ -7,11 +7,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 pub use weft_proto::internal::v1::{
     AgentInstance, AgentMessage, BypassReport, CallerIdentity, CapturedChange, DirectRoute, GrantRequest,
-    GrantResponse, NodeMessage, PeerHello, PodAgent, Supervise, agent_message, node_message, peer_hello,
+    GrantResponse, IdentifiedRequest, IssuedIdentity, NodeMessage, PeerHello, PeerVerdict, PodAgent, SignedIdentity,
+    Supervise, TableChange, TableVersion, agent_message, node_message, peer_hello,
 };
 pub use weft_proto::v1::{Bypass, Error};
 
-use crate::{message_frame, read_message, send};
+use crate::{RESPONSE_BYTES_MAX, message_frame, read_message, send};
 
 /// The size of the largest message.
 const BYTES_MAX: usize = 128 << 10;
@@ -24,6 +25,14 @@ const BATCH_MAX: usize = 256;
 /// The connection failed or ended, or the message is malformed or too large.
 pub async fn read<M: Message + Default>(io: &mut (impl AsyncRead + Unpin)) -> io::Result<M> {
     read_message(io, BYTES_MAX).await
+}
+
+/// Like [`read`] for a node's message, in which one entry of a table can list all tokens.
+///
+/// # Errors
+/// As for [`read`].
+pub async fn read_from_node(io: &mut (impl AsyncRead + Unpin)) -> io::Result<NodeMessage> {
+    read_message(io, RESPONSE_BYTES_MAX).await
 }
 
 /// Writes one message.

@@ -21,6 +21,7 @@ pub struct TunnelIo<T> {
     /// The unread bytes of the current data frame.
     data_bytes: usize,
     tokens: watch::Sender<String>,
+    is_draining: watch::Sender<bool>,
     closure: Arc<Closure>,
 }
 
@@ -28,6 +29,8 @@ pub struct TunnelIo<T> {
 pub struct TunnelControl {
     /// The latest token that the agent has sent since its request.
     pub token: watch::Sender<String>,
+    /// Set when the agent has a successor, to which the workload should reconnect.
+    pub is_draining: watch::Receiver<bool>,
     closure: Arc<Closure>,
 }
 
@@ -49,8 +52,10 @@ impl<T: Unpin> TunnelIo<T> {
     pub fn new(io: T) -> (TunnelIo<T>, TunnelControl) {
         let tokens = watch::Sender::new(String::new());
         let closure = Arc::<Closure>::default();
-        let control = TunnelControl { token: tokens.clone(), closure: closure.clone() };
-        (TunnelIo { io, partial: Vec::new(), data_bytes: 0, tokens, closure }, control)
+        let is_draining = watch::Sender::new(false);
+        let control =
+            TunnelControl { token: tokens.clone(), is_draining: is_draining.subscribe(), closure: closure.clone() };
+        (TunnelIo { io, partial: Vec::new(), data_bytes: 0, tokens, is_draining, closure }, control)
     }
 
     fn io(&mut self) -> io::Result<Pin<&mut T>> {
@@ -68,7 +73,9 @@ impl<T: Unpin> TunnelIo<T> {
         match parse_header(*header) {
             (DATA, length) => self.data_bytes = length,
             (MESSAGE, length) if length == body.len() => {
-                drop(self.tokens.send_replace(TunnelRequest::decode(body)?.token))
+                let update = TunnelRequest::decode(body)?;
+                self.tokens.send_replace(update.token);
+                self.is_draining.send_replace(update.is_draining);
             }
             (MESSAGE, length @ ..=REQUEST_BYTES_MAX) => return Ok(Some(length - body.len())),
             _ => return Err(malformed()),

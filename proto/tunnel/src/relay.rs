@@ -22,18 +22,18 @@ pub async fn relay(one: impl AsyncRead + AsyncWrite, other: impl AsyncRead + Asy
     tokio::try_join!(copy(from_one, to_other), copy(from_other, to_one)).map(drop)
 }
 
-/// Like [`relay`] for an open tunnel, to which it also sends each new value of `token`.
+/// Like [`relay`] for an open tunnel, to which it also sends each new value of `updates`.
 ///
 /// # Errors
 /// A connection failed.
 pub async fn relay_to_node(
     workload: impl AsyncRead + AsyncWrite,
     node: impl AsyncRead + AsyncWrite,
-    token: watch::Receiver<String>,
+    updates: watch::Receiver<TunnelRequest>,
 ) -> io::Result<()> {
     let (from_workload, to_workload) = split(workload);
     let (from_node, to_node) = split(node);
-    tokio::try_join!(copy_in_frames(from_workload, to_node, token), copy(from_node, to_workload)).map(drop)
+    tokio::try_join!(copy_in_frames(from_workload, to_node, updates), copy(from_node, to_workload)).map(drop)
 }
 
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
@@ -47,16 +47,16 @@ async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin)
 async fn copy_in_frames(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    mut token: watch::Receiver<String>,
+    mut updates: watch::Receiver<TunnelRequest>,
 ) -> io::Result<()> {
     let mut frame = Vec::with_capacity(BUFFER_BYTES);
     loop {
         frame.resize(HEADER_BYTES, 0);
         tokio::select! {
             biased;
-            Ok(()) = token.changed() => {
+            Ok(()) = updates.changed() => {
                 frame.clear();
-                frame.extend(message_frame(&TunnelRequest { token: token.borrow().clone(), ..Default::default() }));
+                frame.extend(message_frame(&*updates.borrow()));
             }
             read = from.read_buf(&mut frame) => match read? {
                 0 => break,

@@ -80,7 +80,8 @@ fn messages_of_direct_connections_keep_their_bytes() {
         pod: "o".into(),
         address: "a".into(),
     });
-    let supervise = Supervise { instance: instance.clone(), caller: caller.clone(), token: "k".into() };
+    let supervise =
+        Supervise { instance: instance.clone(), caller: caller.clone(), token: "k".into(), ..Supervise::default() };
     let route =
         DirectRoute { instance: instance.clone(), ca_pem: "c".into(), secret: "x".into(), dialled_ip: String::new() };
     let captured = CapturedChange {
@@ -142,11 +143,11 @@ async fn renewals_and_fragments_change_no_byte() {
         let data: Vec<u8> = (0..=rng.below(5_000)).map(|_| rng.below(256) as u8).collect();
         let (mut workload, inner) = duplex(1 + rng.below(900) as usize);
         let (outer, node) = duplex(1 + rng.below(70) as usize);
-        let (tokens, token) = watch::channel(String::new());
+        let (updates, update) = watch::channel(TunnelRequest::default());
         let (mut node, control) = TunnelIo::new(node);
         let client = async {
             for chunk in data.chunks(700) {
-                tokens.send_replace("t".repeat(rng.below(300) as usize));
+                updates.send_modify(|update| update.token = "t".repeat(rng.below(300) as usize));
                 workload.write_all(chunk).await?;
             }
             workload.shutdown().await?;
@@ -159,7 +160,61 @@ async fn renewals_and_fragments_change_no_byte() {
             node.write_all(&received).await?;
             node.shutdown().await
         };
-        let (echo, ..) = tokio::try_join!(client, server, relay_to_node(inner, outer, token)).expect("no failure");
-        assert_eq!((echo, &*control.token.borrow()), (data, &*tokens.borrow()), "seed {seed}");
+        let (echo, ..) = tokio::try_join!(client, server, relay_to_node(inner, outer, update)).expect("no failure");
+        assert_eq!((echo, &*control.token.borrow()), (data, &updates.borrow().token), "seed {seed}");
     }
+}
+
+#[test]
+fn tables_and_saved_states_keep_their_bytes() {
+    use weft_proto::internal::v1 as wire;
+    let version = Some(wire::TableVersion { cluster_id: 1, term: 2, index: 3 });
+    let network = Some(wire::NetworkRule { denied_classes: vec!["c".into()], admits_hosts: true });
+    let rule = wire::PortRule {
+        is_unrestricted: true,
+        tokens: vec!["t".into()],
+        admits_everyone: true,
+        principals: vec!["p".into()],
+        groups: vec!["g".into()],
+        admits_pods: true,
+        network,
+        pod_port: 80,
+        ips: vec!["i".into()],
+    };
+    let endpoint =
+        wire::TableEndpoint { address: "a".into(), pod_port: 80, fingerprint: "f".into(), weight: 2, state: 2 };
+    let service = wire::TableService { balance: 2, is_sticky: true, prefers_node: true };
+    let identity = wire::IssuedIdentity {
+        caller: None,
+        fingerprint: "f".into(),
+        caller_id: "c".into(),
+        expires_ms: 4,
+        pod: "p".into(),
+    };
+    let signed = wire::SignedIdentity {
+        identity: identity.encode_to_vec().into(),
+        signature: "s".into(),
+        scheme: 5,
+        chain: vec!["c".into()],
+    };
+    let values = [rule.encode_to_vec(), endpoint.encode_to_vec(), service.encode_to_vec(), signed.encode_to_vec()];
+    let put = values.into_iter().enumerate().map(|(key, value)| (key.to_string(), value.into())).collect();
+    let state = wire::AgentState {
+        ca_pem: "a".into(),
+        certificate_pem: "c".into(),
+        key_pem: "k".into(),
+        owner: "o".into(),
+        agent_id: "i".into(),
+        description: Some(TunnelResponse { has_table: true, ..TunnelResponse::default() }),
+        captured: Some(wire::CapturedChange::default()),
+        table: Some(wire::TableChange { removed: vec!["r".into()], put, continues: true, version, is_isolated: true }),
+    };
+    let request =
+        TunnelRequest { fingerprint: "f".into(), accepts_isolated: version, is_draining: true, ..Default::default() };
+    let hello =
+        wire::IdentifiedRequest { identity: Some(signed), instance: None, dialled_ip: "d".into(), is_probe: true };
+    weft_fuzz::golden(
+        "agent-tables",
+        &[state.encode_to_vec(), request.encode_to_vec(), hello.encode_to_vec()].concat(),
+    );
 }

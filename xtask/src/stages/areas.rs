@@ -179,7 +179,7 @@ pub(super) const AREAS: &[Area] = &[
     Area { paths: &["cluster/base", "proto", "proto/common", "stand-ins"], ..SAMPLE },
     // Clients.
     Area {
-        paths: &["agent", "proto/tunnel", "cli/node/src/agent"],
+        paths: &["agent", "cluster/agent", "proto/tunnel", "cli/node/src/agent"],
         scenarios: "agents",
         checks: &["agents", "transparency"],
         ..NONE

@@ -68,6 +68,9 @@ pub struct Agent {
     /// principal. Repeatable.
     #[arg(long, value_name = "SERVICE")]
     pub proxy_protocol: Vec<String>,
+    /// Private directory in which the agent keeps its key and its table, so that it can restart while no node responds.
+    #[arg(long, value_name = "DIR", env = "STATE_DIRECTORY")]
+    pub state_dir: Option<std::path::PathBuf>,
     /// Time for which open connections can delay the exit after SIGTERM.
     #[arg(long, value_name = "TIME", default_value = "25s", value_parser = parse_time)]
     pub drain_timeout: Duration,

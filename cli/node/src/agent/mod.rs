@@ -11,6 +11,7 @@ mod pod;
 mod rules;
 #[cfg(target_os = "linux")]
 mod sock_diag;
+mod state_file;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -157,6 +158,7 @@ fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationT
         own_ports: probe_port.into_iter().chain([args.listen.port()]).collect(),
         successor: handover::await_successor(listening, stop),
         descriptors_max: None,
+        state: args.state_dir.clone().map(|directory| Arc::new(state_file::StateFile { directory }) as _),
     })
 }
 

@@ -3,6 +3,7 @@
 //! A caller has the roles that are granted to it, to its groups and to everybody. Each role lists permissions, and the topics,
 //! services and methods that they apply to. A node that does not enforce access permits everything.
 
+mod callers;
 mod command;
 mod consumer_groups;
 mod handler_paths;
@@ -23,6 +24,7 @@ use weft_common::call_topics::holds_calls;
 use weft_proto::internal::v1::TokenRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
+pub use callers::tcp_callers;
 pub use command::{audit_action, audit_object, dead_letter_resources, required_permission};
 pub use consumer_groups::{GroupRequest, GroupUse, check_group, new_group_owner};
 pub use handler_paths::{is_handler_path, may_be_below};
@@ -30,7 +32,7 @@ pub use metadata::{
     MetadataScope, check_metadata, check_namespace_metadata, check_topic_metadata, may_see_namespace, metadata_scope,
 };
 pub use methods::{check_call, check_call_roles, may_call_all};
-pub use pods::{bound_pod, is_open_to, needs_no_role};
+pub use pods::{bound_pod, is_open_port, is_open_to, needs_no_role};
 pub use services::to_register;
 pub use token::{Token, is_token, without_secrets};
 pub use trial::{TrialRoles, trial_roles};

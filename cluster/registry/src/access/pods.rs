@@ -21,14 +21,18 @@ pub fn needs_no_role(view: &ClusterView, caller: &Caller, on: Resource<'_>) -> b
     if !caller.has_agent || bound_pod(caller).is_none() || groups(view, caller).is_err() {
         return false;
     }
+    is_open_port(&view.registry, namespace, service, caller.dialled_instance.as_deref())
+}
 
+/// Returns whether a service, or its instance at `address`, also accepts direct connections.
+pub fn is_open_port(registry: &State, namespace: &str, service: &str, address: Option<&str>) -> bool {
     // The pods of such a service have nothing in common but a port number.
     if let Some(port) = names::pod_port_of(service) {
-        let Some(address) = &caller.dialled_instance else { return false };
-        let mut agents = view.registry.pod_agents_at(namespace, address).peekable();
+        let Some(address) = address else { return false };
+        let mut agents = registry.pod_agents_at(namespace, address).peekable();
         return agents.peek().is_some() && agents.all(|agent| is_port_open(agent, port));
     }
-    match view.registry.service(namespace, service) {
+    match registry.service(namespace, service) {
         Some(service) => service.record().declaration.as_ref().is_some_and(|declaration| declaration.is_permissive),
         // No new call can reach it, and open connections must survive when their Service leaves the mesh.
         None => true,

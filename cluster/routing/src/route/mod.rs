@@ -70,19 +70,31 @@ pub fn unknown_alias(kind: &str, namespace: &str, address: &str) -> Error {
     error(ErrorCode::UnknownService, format!("no {kind} for namespace {namespace} has the alias {address}: {remedy}"))
 }
 
-/// Returns the instances that can take new calls, in address order: those that are healthy and not draining, and whose
-/// home node is usable.
+/// Returns the instances that can take new calls, in address order: those that are healthy and not draining, and that
+/// this node [`can_reach`].
 pub fn callable<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
-    view.registry.instances_of(service).filter(|instance| is_in_service(instance) && view.usable(NodeId(instance.home)))
+    view.registry.instances_of(service).filter(|instance| is_in_service(instance) && can_reach(view, instance))
 }
 
-/// Returns the busy and the draining instances whose home node is usable. They take the calls of clients for which no
+/// Returns the busy and the draining instances that this node can reach. They take the calls of clients for which no
 /// [`callable`] instance is eligible. Work that can wait does not go to them.
 pub fn last_resorts<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
     let is_last_resort = |instance: &InstanceRecord| instance.is_busy || (instance.healthy && is_draining(instance));
-    view.registry
-        .instances_of(service)
-        .filter(move |instance| is_last_resort(instance) && view.usable(NodeId(instance.home)))
+    view.registry.instances_of(service).filter(move |instance| is_last_resort(instance) && can_reach(view, instance))
+}
+
+/// Returns whether an instance has a usable home node, or [`is_orphan`].
+pub fn can_reach(view: &ClusterView, instance: &InstanceRecord) -> bool {
+    view.usable(NodeId(instance.home)) || is_orphan(view, instance)
+}
+
+/// Returns whether each node calls an instance itself, because its home node is down and no majority can choose another. Without
+/// TLS, that could expose its calls on another network path.
+pub fn is_orphan(view: &ClusterView, instance: &InstanceRecord) -> bool {
+    view.health.is_isolated
+        && instance.tls
+        && !instance.service.starts_with(names::THRIFT)
+        && !view.usable(NodeId(instance.home))
 }
 
 /// Returns whether an instance is healthy and not draining.

@@ -11,6 +11,8 @@ pub(super) const RULES: &str = "weft-rules";
 /// The annotation with the client CA at the time of the patch.
 pub(super) const CA_ANNOTATION: &str = "weft.dev/ca";
 const CREDENTIALS: &str = "/var/run/weft";
+/// It outlasts a container, and ends with the pod. An `emptyDir` would make `kubectl drain` refuse the pod.
+const STATE_DIRECTORY: &str = "/dev/shm/weft-agent";
 
 /// Returns the fields that both containers share. They pass Pod Security `restricted`.
 pub(super) fn template(image: &str, resources: &Value) -> Value {
@@ -71,6 +73,13 @@ pub(super) fn agent(mut container: Value, mut flags: Vec<String>, settings: &Age
         container["readinessProbe"] = json!({"httpGet": {"path": "/ready", "port": PROBE_PORT}, "periodSeconds": 2});
     }
     container
+}
+
+/// Lets the agent restart without a node. It is a variable, which older agents ignore.
+pub(super) fn keep_state(agent: &mut Value) {
+    if let Some(variables) = agent["env"].as_array_mut() {
+        variables.push(json!({"name": "STATE_DIRECTORY", "value": STATE_DIRECTORY}));
+    }
 }
 
 /// The token is valid only for Weft, and does not depend on `automountServiceAccountToken`.

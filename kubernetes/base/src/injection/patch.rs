@@ -152,8 +152,13 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
     let image = annotation_text(pod, "agent-image")?.unwrap_or(&settings.image);
     let template = containers::template(image, &settings.resources.for_pod(pod, &settings.limit_ranges)?);
     let rules = containers::rules(template.clone(), &rule_flags, settings);
+    let mut agent = containers::agent(template, flags, settings);
+    // Such a pod shares the directory with its machine.
+    if pod["spec"]["hostIPC"] != true {
+        containers::keep_state(&mut agent);
+    }
     // Both come first, so that the application's init containers can already make calls.
-    list_mut(pod, "initContainers")?.splice(..0, [rules, containers::agent(template, flags, settings)]);
+    list_mut(pod, "initContainers")?.splice(..0, [rules, agent]);
     list_mut(pod, "volumes")?.push(containers::credentials(settings));
     add_pull_secrets(pod, settings)?;
 

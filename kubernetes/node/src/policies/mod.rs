@@ -3,6 +3,7 @@
 //! Each node reads the policies, pods and namespaces itself, and the caller's node decides. Nothing of this is stored or replicated.
 
 mod calls;
+mod classes;
 mod denials;
 mod follow;
 mod inventory;

@@ -1,12 +1,15 @@
 //! Records the identities that the agents of Kubernetes pods announce (ADR 048).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::timeout;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access;
 use weft_cluster_registry::registry::command;
+use weft_cluster_registry::registry::limits::POD_AGENTS_MAX;
 use weft_net::endpoint::{Dialer, InstanceEndpoint};
 use weft_proto::internal::v1::PodAgent;
 use weft_proto::internal::v1::registry_command::Command;
@@ -18,13 +21,20 @@ use crate::config::KubernetesConfig;
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+#[derive(Clone)]
 pub struct Announcements {
-    pub registry: RegistryHandle,
-    pub dialer: Dialer,
-    pub discovery: KubernetesConfig,
+    pub(super) registry: RegistryHandle,
+    dialer: Dialer,
+    pub(super) discovery: KubernetesConfig,
+    /// Those that arrived while this node had no majority, by address.
+    pub(super) uncommitted: watch::Sender<BTreeMap<String, PodAgent>>,
 }
 
 impl Announcements {
+    pub fn new(registry: RegistryHandle, dialer: Dialer, discovery: KubernetesConfig) -> Announcements {
+        Announcements { registry, dialer, discovery, uncommitted: watch::Sender::default() }
+    }
+
     /// Records an agent for the pod that the caller's token names. Repeating an announcement writes nothing.
     pub async fn record(&self, caller: &Caller, announced: PodAgent) -> Result<(), Error> {
         let Some((namespace, pod)) = access::bound_pod(caller) else {
@@ -49,6 +59,15 @@ impl Announcements {
         if !agent.is_strict {
             self.verify(&agent).await?;
         }
+        if self.registry.view().borrow().health.is_isolated && self.uncommitted.borrow().len() < POD_AGENTS_MAX {
+            self.uncommitted.send_modify(|agents| drop(agents.insert(agent.address.clone(), agent)));
+            return Ok(());
+        }
+        self.uncommitted.send_if_modified(|agents| agents.remove(&agent.address).is_some());
+        self.commit(agent).await
+    }
+
+    pub(super) async fn commit(&self, agent: PodAgent) -> Result<(), Error> {
         let announce = command(Command::AnnounceAgent(agent));
         self.registry.propose(&self.registry.node_caller(), announce, PROPOSE_TIMEOUT).await.map(drop)
     }

@@ -7,6 +7,7 @@ mod desired;
 mod endpoints;
 mod labels;
 mod membership;
+mod minority;
 mod offer;
 mod port_names;
 mod settings;

@@ -53,7 +53,11 @@ impl CheckError {
 
 /// Runs the health check that an instance's record configures, with its timeout. An HTTP check sends `host`.
 pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord, host: &str) -> Result<(), CheckError> {
-    let connecting = async { Ok(dialer.open(&InstanceEndpoint::of(record), app_protocol(record)).await?.io) };
+    let endpoint = &InstanceEndpoint::of(record);
+    let connecting = async {
+        let connection = dialer.connect(endpoint).await?;
+        Ok(async move { Ok(dialer.set_up(connection, endpoint, app_protocol(record)).await?.io) })
+    };
     if let Some(Kind::ThriftMethod(_)) = kind(record) {
         let with_format = InstanceRecord { thrift: dialer.thrift_formats().of(record), ..record.clone() };
         return check_connection(connecting, &with_format, host).await;
@@ -109,21 +113,23 @@ fn kind(record: &InstanceRecord) -> Option<&Kind> {
     record.check.as_ref().and_then(|check| check.kind.as_ref())
 }
 
+/// `connecting` resolves when TCP has connected, with the handshakes that remain.
 async fn check_connection(
-    connecting: impl Future<Output = Result<Box<dyn Io>, String>>,
+    connecting: impl Future<Output = Result<impl Future<Output = Result<Box<dyn Io>, String>>, String>>,
     record: &InstanceRecord,
     host: &str,
 ) -> Result<(), CheckError> {
     let timeout_ms = record.check.as_ref().map_or(CHECK_TIMEOUT_MS_DEFAULT, |check| check.timeout_ms);
     let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
     let timed_out = || format!("no response within {timeout_ms} ms");
-    let io = match timeout_at(deadline, connecting).await {
+    let handshakes = match timeout_at(deadline, connecting).await {
         Ok(connected) => connected?,
         // Kubernetes removes a pod that is lost, so the agent of one that it lists is probably just short of CPU time.
         Err(_) if record.pod_port != 0 => return Err(CheckError::Unanswered(timed_out())),
         Err(_) => return Err(timed_out().into()),
     };
-    timeout_at(deadline, exchange(io, record, host)).await.map_err(|_| CheckError::Unanswered(timed_out()))?
+    let exchanged = async { exchange(handshakes.await?, record, host).await };
+    timeout_at(deadline, exchanged).await.map_err(|_| CheckError::Unanswered(timed_out()))?
 }
 
 async fn exchange(io: Box<dyn Io>, record: &InstanceRecord, host: &str) -> Result<(), CheckError> {

@@ -1,4 +1,4 @@
-//! Ends a Thrift session or a relayed TCP connection whose instance's host is lost, and never one whose server is only busy.
+//! Ends a Thrift session, or an HTTP/1.1 or TCP connection, whose instance's host is lost, and never one whose server is only busy.
 //!
 //! Keepalive tells the two apart, but runs only while no data is pending. The user timeout covers pending data, but also expires if a
 //! live server does not read. It is therefore set only while the registry gives a second reason to doubt the instance.
@@ -18,7 +18,7 @@ use weft_host::Io;
 use weft_net::endpoint::socket;
 
 /// How long the host may be silent.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
+const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// How often the instance's health is read. Watching the registry would wake every session at each change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -59,6 +59,18 @@ impl AsyncRead for WatchedConnection {
 impl AsyncWrite for WatchedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

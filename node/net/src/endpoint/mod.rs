@@ -12,10 +12,12 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use weft_cluster_registry::registry::names;
@@ -24,6 +26,9 @@ use weft_proto::internal::v1::InstanceRecord;
 use weft_tls::ClientCertificate;
 
 pub use connection::{OpenConnection, TaskSpawner};
+
+/// How much longer an agent may take once its kernel has accepted a connection. Its host is then short of CPU time, and not lost.
+const SLOW_AGENT_WAIT: Duration = Duration::from_secs(15);
 
 /// The address and TLS settings of an instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -141,6 +146,11 @@ impl InstanceEndpoint {
         self.tls_name.ends_with(weft_tunnel::AGENT_DOMAIN)
     }
 
+    /// Returns the time for TCP and all handshakes, given the timeout for connecting.
+    pub fn setup_timeout(&self, connect_timeout: Duration) -> Duration {
+        if self.is_agent() { connect_timeout + SLOW_AGENT_WAIT } else { connect_timeout }
+    }
+
     fn server_name(&self) -> Result<ServerName<'static>, String> {
         let host = names::host_and_port(&self.address).map_or(&*self.address, |(host, _)| host);
         let name = if self.tls_name.is_empty() { host } else { &self.tls_name };
@@ -205,11 +215,56 @@ impl Dialer {
         protocol: AppProtocol,
     ) -> BoxFuture<'a, Result<Connection, DialError>> {
         Box::pin(async move {
-            let Connection { io, remote } =
-                self.host.connect_restricted(&endpoint.address, endpoint.local_addresses).await.map_err(DialError)?;
-            let io = if endpoint.tls { self.secure(io, endpoint, protocol).await? } else { io };
-            Ok(Connection { io, remote })
+            let connection = self.connect(endpoint).await?;
+            self.set_up(connection, endpoint, protocol).await
         })
+    }
+
+    /// Like [`Dialer::open`], within the [`InstanceEndpoint::setup_timeout`] for `connect_timeout`.
+    ///
+    /// # Errors
+    /// As for [`Dialer::open`].
+    pub fn open_within<'a>(
+        &'a self,
+        endpoint: &'a InstanceEndpoint,
+        protocol: AppProtocol,
+        connect_timeout: Duration,
+    ) -> BoxFuture<'a, Result<Connection, DialError>> {
+        Box::pin(async move {
+            let late = |within| DialError(format!("no connection within {within:?}"));
+            let setup_timeout = endpoint.setup_timeout(connect_timeout);
+            let deadline = Instant::now() + setup_timeout;
+            let connection =
+                timeout(connect_timeout, self.connect(endpoint)).await.map_err(|_| late(connect_timeout))??;
+            timeout_at(deadline, self.set_up(connection, endpoint, protocol)).await.map_err(|_| late(setup_timeout))?
+        })
+    }
+
+    /// The first step of [`Dialer::open`]: DNS and TCP.
+    ///
+    /// # Errors
+    /// Returns a message if the lookup or the connection fails.
+    pub async fn connect(&self, endpoint: &InstanceEndpoint) -> Result<Connection, DialError> {
+        self.host.connect_restricted(&endpoint.address, endpoint.local_addresses).await.map_err(DialError)
+    }
+
+    /// The second step of [`Dialer::open`]: TLS, if the endpoint has it.
+    ///
+    /// # Errors
+    /// As for [`Dialer::secure`].
+    pub async fn set_up(
+        &self,
+        Connection { io, remote }: Connection,
+        endpoint: &InstanceEndpoint,
+        protocol: AppProtocol,
+    ) -> Result<Connection, DialError> {
+        let io = if endpoint.tls { self.secure(io, endpoint, protocol).await? } else { io };
+        Ok(Connection { io, remote })
+    }
+
+    /// Signs a message with the node's key, for agents to verify.
+    pub fn sign(&self, message: &[u8]) -> Option<weft_tls::Signature> {
+        self.node_certificate.as_ref()?.sign(message)
     }
 
     /// Checks that the holder of a TLS endpoint's certificate responds at its address. An agent does even if its workload is down.
@@ -218,8 +273,7 @@ impl Dialer {
     /// As for [`Dialer::open`].
     pub fn verify<'a>(&'a self, endpoint: &'a InstanceEndpoint) -> BoxFuture<'a, Result<(), DialError>> {
         Box::pin(async move {
-            let connection =
-                self.host.connect_restricted(&endpoint.address, endpoint.local_addresses).await.map_err(DialError)?;
+            let connection = self.connect(endpoint).await?;
             self.handshake(connection.io, endpoint, AppProtocol::AgentCheck).await.map(drop)
         })
     }

@@ -73,7 +73,7 @@ impl Members {
     /// Starts the outsider and the members. The last member has an agent's address that only a probe can verify.
     async fn start(shared: &WorkloadContext, service: &'static str) -> anyhow::Result<Members> {
         let admin = shared.connect_with_retry(1).await.in_namespace(NAMESPACE);
-        let allows = vec![Permission::Call.into()];
+        let allows = vec![Permission::Call.into(), Permission::Serve.into()];
         let role = Role { name: "caller".into(), allows, namespaces: vec!["*".into()], ..Role::default() };
         while admin.access().set_role(role.clone()).await.is_err() {
             sleep(ms(100)).await;
@@ -267,18 +267,44 @@ fn keyed_balancing_keeps_all_connections_of_an_agent_at_one_instance() {
 }
 
 #[test]
-fn an_address_stays_in_the_mesh_while_no_node_responds() {
-    run_scenario(outage(766, 0), |shared| async move {
-        let mut members = Members::start(&shared, TCP).await?;
-        let listed = members.capture("shop", member(0)).await?;
-        let probed = members.capture("shop", member(MEMBERS - 1)).await?;
-        assert_eq!(members.responders(probed, 1).await?, [MEMBERS - 1]);
-        shared.phase.send_replace(Phase::Storm);
+fn an_address_leads_to_its_tcp_instance_while_no_node_responds() {
+    const TCP_SEED: u64 = 766;
+    for seed in [TCP_SEED, 767] {
+        run_scenario(outage(seed, 0), |shared| async move {
+            let is_tcp = shared.seed() == TCP_SEED;
+            let mut members = Members::start(&shared, if is_tcp { TCP } else { HTTP }).await?;
+            let mut captured = Vec::new();
+            for number in [0, MEMBERS - 1] {
+                captured.push((number, members.capture("shop", member(number)).await?));
+            }
+            // Covers the start of the last node.
+            sleep(ms(5_000)).await;
+            shared.phase.send_replace(Phase::Storm);
 
-        sleep(ms(10_000)).await;
-        for captured in [listed, probed] {
-            assert!(members.responders(captured, 1).await?.is_empty(), "it bypassed the mesh");
-        }
-        Ok(())
-    });
+            sleep(ms(10_000)).await;
+            for (number, captured) in captured {
+                // An HTTP service needs a node, and must not be dialled in plaintext instead.
+                assert_eq!(members.responders(captured, 1).await?, Vec::from_iter(is_tcp.then_some(number)));
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn one_node_of_three_calls_the_instances_of_the_others() {
+    for seed in 794..797 {
+        let killed = (0..3).filter(|node| *node != seed as usize % 3);
+        let faults = killed.map(|node| (ms(0), Fault::Kill { node, away: ms(50_000) })).collect();
+        run_scenario(Plan { enforces_access: true, ..plan(seed, ms(60_000), faults) }, |shared| async move {
+            let mut members = Members::start(&shared, HTTP).await?;
+            members.configure(Balance::RoundRobin, vec![address(NAMED_PORT).to_string()]).await?;
+            let captured = members.capture(NAMESPACE, address(NAMED_PORT)).await?;
+            sleep(ms(1_000)).await;
+            shared.phase.send_replace(Phase::Storm);
+            sleep(ms(20_000)).await;
+            assert_eq!(members.responders(captured, 9).await?, [0, 1, 2]);
+            Ok(())
+        });
+    }
 }

@@ -1,8 +1,11 @@
 //! Direct connections between two agents, while nodes, paths and permissions come and go.
 
+mod tables;
+
 use std::sync::Mutex;
 
 use tokio::time::Instant;
+use weft_agent::Platform;
 use weft_common::rng::SeededRng;
 use weft_sdk::traffic::GetTrafficRequest;
 
@@ -127,7 +130,12 @@ impl Site {
                 tokio::spawn(serve(connection.io, visits.clone()));
             }
         }));
+        let token = self.token("db", 3_600_000).await?;
+        self.start_server_agent(token, Default::default()).await?.wait_for(|is_registered| *is_registered).await?;
+        Ok(())
+    }
 
+    async fn start_server_agent(&self, token: String, platform: Platform) -> anyhow::Result<watch::Receiver<bool>> {
         let port = ServedPort {
             service: SERVICE.into(),
             address: address(SERVER_PORT),
@@ -136,7 +144,7 @@ impl Site {
             check: Default::default(),
             metadata: watch::channel(Vec::new()).1,
         };
-        let (registered, mut is_registered) = watch::channel(false);
+        let (registered, is_registered) = watch::channel(false);
         let offer = Offer {
             client: self.admin.clone(),
             address: address(INBOUND_PORT).to_string(),
@@ -145,11 +153,10 @@ impl Site {
             serving: watch::channel(true).1,
             registered,
         };
-        let token = watch::channel(self.token("db", 3_600_000).await?).1;
-        let agent = Agent { inbound: Some((vec![self.listen(INBOUND_PORT).await?], offer)), ..self.agent(token) };
+        let inbound = Some((vec![self.listen(INBOUND_PORT).await?], offer));
+        let agent = Agent { inbound, platform, ..self.agent(watch::channel(token).1) };
         tokio::spawn(agent.run(self.host.clone(), self.stop.clone()));
-        is_registered.wait_for(|is_registered| *is_registered).await?;
-        Ok(())
+        Ok(is_registered)
     }
 
     async fn listen(&self, port: u16) -> std::io::Result<Box<dyn Listener>> {

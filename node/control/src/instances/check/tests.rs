@@ -24,7 +24,7 @@ async fn check_over(
     connecting: impl Future<Output = Result<Box<dyn Io>, String>>,
     record: &InstanceRecord,
 ) -> Result<(), String> {
-    check_connection(connecting, record, &record.address).await.map_err(CheckError::into_reason)
+    check_connection(async { Ok(connecting) }, record, &record.address).await.map_err(CheckError::into_reason)
 }
 
 /// Runs a check over an in-memory pipe, and passes the other end to `serve`.
@@ -233,7 +233,9 @@ async fn checks_tls_instance_over_tls() {
 async fn a_ready_pod_whose_agent_is_slow_counts_as_busy() {
     for (pod_port, is_busy) in [(0, false), (80, true)] {
         let record = InstanceRecord { pod_port, ..record(Kind::Tcp(true)) };
-        let result = check_connection(std::future::pending(), &record, "").await;
+        let result = check_connection(std::future::pending::<Result<std::future::Pending<_>, _>>(), &record, "").await;
         assert_eq!(matches!(result, Err(CheckError::Unanswered(_))), is_busy, "{result:?}");
+        let result = check_connection(async { Ok(std::future::pending()) }, &record, "").await;
+        assert!(matches!(result, Err(CheckError::Unanswered(_))), "after TCP has connected: {result:?}");
     }
 }

@@ -15,7 +15,7 @@ const DIRECT_KEY: &str = "weft-direct";
 /// How this node reaches an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// Always over its own connections: it is the home node, or the service is a TCP service.
+    /// Always over its own connections: it is the home node, there is none, or the service is a TCP service.
     Local,
     /// Over its own connections while it has a loan. If it `shares_host` with the home node, every address means the same to both.
     Direct {
@@ -37,7 +37,11 @@ impl Reach {
         };
         let is_excluded = instance.service.starts_with(names::THRIFT)
             || instance.metadata.get(DIRECT_KEY).is_some_and(|value| value == "off");
-        if is_allowed && !is_excluded { Reach::Direct { shares_host } } else { Reach::Home }
+        match is_allowed && !is_excluded {
+            true if weft_cluster_routing::route::is_orphan(view, instance) => Reach::Local,
+            true => Reach::Direct { shares_host },
+            false => Reach::Home,
+        }
     }
 }
 

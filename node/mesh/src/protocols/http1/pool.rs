@@ -8,12 +8,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
+use weft_cluster_agent::accepts_grants;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::names;
 
 use http::{HeaderMap, Response};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use weft_host::Io;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, OpenConnection};
 use weft_proto::internal::v1::{CallProtocol, InstanceRecord};
@@ -31,9 +32,9 @@ use crate::call::protocol::{DivisibleLimit, Protocol};
 use crate::call::trusted::TrustedHeaders;
 use crate::config::CallsConfig;
 use crate::pool::concurrency::ConcurrencyLimit;
-use crate::pool::host_watch::SILENCE_MAX;
+use crate::pool::host_watch::WatchedConnection;
 use crate::pool::idle::{ConnectionAge, Probe};
-use crate::protocols::tcp::{GrantChannel, accepts_grants};
+use crate::protocols::tcp::GrantChannel;
 
 /// The limit of concurrent requests to an instance without an agent, unless `calls.http_connections_max` is set.
 const REQUESTS_MAX_DEFAULT: usize = 256;
@@ -222,28 +223,20 @@ impl Http1Pool {
 
     /// Opens a connection that counts as open until it is dropped.
     pub(crate) async fn dial(&self, protocol: AppProtocol) -> Result<OpenConnection<GaugeGuard>, String> {
-        let io = self.connect(protocol).await?;
-        Ok(OpenConnection::new(io, GaugeGuard::new(self.shared.metrics.connections_open.clone())))
+        let io = WatchedConnection::new(self.connect(protocol).await?, self.shared.view.clone(), self.id);
+        Ok(OpenConnection::new(Box::new(io), GaugeGuard::new(self.shared.metrics.connections_open.clone())))
     }
 
     pub(crate) async fn connect(&self, protocol: AppProtocol) -> Result<Box<dyn Io>, String> {
         let metrics = &self.shared.metrics;
-        let config = &self.shared.config;
-        let within = config.connect_timeout;
-        let opened = timeout(within, self.shared.dialer.open(&self.endpoint, protocol)).await;
-        let opened = opened.map(|dialed| dialed.map_err(String::from));
-        match opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}"))) {
-            Ok(mut opened) => {
+        match self.shared.dialer.open_within(&self.endpoint, protocol, self.shared.config.connect_timeout).await {
+            Ok(opened) => {
                 metrics.connects.inc();
-                // The keepalive of a client with an agent ends at its own host.
-                if self.endpoint.is_agent() {
-                    weft_host::set_keepalive(&**weft_net::endpoint::socket(&mut opened.io), SILENCE_MAX);
-                }
                 Ok(opened.io)
             }
             Err(reason) => {
                 metrics.connect_failures.inc();
-                Err(reason)
+                Err(reason.into())
             }
         }
     }

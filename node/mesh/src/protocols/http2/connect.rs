@@ -47,18 +47,17 @@ pub(super) struct Opened {
 /// A one-sentence reason.
 pub(super) async fn open(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
     let timeout = shared.config.connect_timeout;
-    let timed_out = |_| Err(format!("no HTTP/2 connection within {timeout:?}"));
-    tokio::time::timeout(timeout, open_now(endpoint, shared)).await.unwrap_or_else(timed_out)
-}
-
-async fn open_now(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
-    let Connection { mut io, remote } = shared.dialer.open(endpoint, AppProtocol::Http2).await?;
+    let deadline = tokio::time::Instant::now() + endpoint.setup_timeout(timeout);
+    let Connection { mut io, remote } = shared.dialer.open_within(endpoint, AppProtocol::Http2, timeout).await?;
     if endpoint.is_agent() {
         let socket = weft_net::endpoint::socket(&mut io);
         weft_host::set_keepalive(&**socket, shared.config.keepalive_timeout);
         weft_host::set_user_timeout(&**socket, Some(shared.config.keepalive_timeout));
     }
-    handshake(io, remote, &shared.config).await.map_err(|reason| format!("the HTTP/2 handshake failed: {reason}"))
+    match tokio::time::timeout_at(deadline, handshake(io, remote, &shared.config)).await {
+        Ok(opened) => opened.map_err(|reason| format!("the HTTP/2 handshake failed: {reason}")),
+        Err(_) => Err(format!("no HTTP/2 connection within {:?}", endpoint.setup_timeout(timeout))),
+    }
 }
 
 /// Performs the handshake and waits for a ping response, which only an HTTP/2 server sends. The response follows the

@@ -85,10 +85,11 @@ impl Protocol for Http2Pool {
     }
 
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http2Pool> {
-        let part = shared.config.connections_max;
+        let endpoint = InstanceEndpoint::of(instance);
+        let part = shared.config.connections_max_for(&endpoint);
         Arc::new(Http2Pool {
             id: InstanceId(instance.id),
-            endpoint: InstanceEndpoint::of(instance),
+            endpoint,
             shared,
             state: Mutex::new(State {
                 connections: Connections::default(),
@@ -126,7 +127,7 @@ impl Protocol for Http2Pool {
 
 impl DivisibleLimit for Http2Pool {
     fn total(&self) -> usize {
-        self.shared.config.connections_max
+        self.shared.config.connections_max_for(&self.endpoint)
     }
 
     fn demand(&self) -> usize {
@@ -227,7 +228,7 @@ impl Http2Pool {
         let open = self.state().connections.len();
         let timeout = config.room_timeout;
         let endpoint = &self.endpoint;
-        if open < config.connections_max && self.shared.connection_permits.available_permits() == 0 {
+        if open < self.total() && self.shared.connection_permits.available_permits() == 0 {
             let limit = "calls.connections_total_max";
             let max = config.connections_total_max;
             let message = format!(
@@ -240,7 +241,7 @@ impl Http2Pool {
             "{endpoint} had no capacity for another call within {timeout:?} (open connections: {open}); see \
              calls.connections_max and calls.room_timeout"
         );
-        self.overloaded("calls.connections_max", config.connections_max, message)
+        self.overloaded("calls.connections_max", self.total(), message)
     }
 
     fn overloaded(&self, limit: &str, max: usize, message: String) -> CallError {

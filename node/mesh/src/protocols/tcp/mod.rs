@@ -13,12 +13,13 @@ use bytes::Bytes;
 use http::{Method, Request, Response};
 use http_body_util::Empty;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use weft_cluster_agent::accepts_grants;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Resource};
-use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_host::{BoxFuture, FairShare, Io, capacity};
@@ -77,7 +78,6 @@ pub(crate) struct ConnectOptions {
     grant: GrantRequest,
     namespace: String,
     service: String,
-    view: watch::Receiver<Arc<ClusterView>>,
 }
 
 impl ConnectOptions {
@@ -95,16 +95,9 @@ impl ConnectOptions {
 #[derive(Clone)]
 struct Handover(Arc<Mutex<Option<TcpPath>>>);
 
-/// Returns whether an instance's agent accepts grants, and therefore direct connections.
-pub fn accepts_grants(instance: &InstanceRecord) -> bool {
-    instance.service.starts_with(names::TCP)
-        && instance.tls
-        && instance.tls_name.ends_with(weft_tunnel::AGENT_DOMAIN)
-        && instance.metadata.contains_key(weft_common::instance_metadata::GRANTS_KEY)
-}
-
 impl TcpCaller {
-    fn identity(&self, view: &ClusterView) -> CallerIdentity {
+    /// Returns the identity that servers' agents are told.
+    pub fn identity(&self, view: &ClusterView) -> CallerIdentity {
         let caller = &self.caller;
         let mut identity = CallerIdentity {
             principal: caller.principal.to_string(),
@@ -234,7 +227,6 @@ impl CallProxy<Http1Pool> {
             },
             namespace: service.record().namespace.clone(),
             service: service.record().name.clone(),
-            view: self.router.view.clone(),
         });
         HttpRequest(head)
     }
@@ -304,7 +296,7 @@ pub(crate) async fn send(
     let (open, closed) = oneshot::channel::<()>();
     let path = if options.grant.caller_id.is_empty() {
         let held = (relay_permit(&pool.shared)?, open);
-        let io = WatchedConnection::new(dial(pool, options).await?, options.view.clone(), pool.id);
+        let io = WatchedConnection::new(dial(pool, options).await?, pool.shared.view.clone(), pool.id);
         let counted = GaugeGuard::new(pool.shared.metrics.connections_open.clone());
         TcpPath::Relayed(Box::new(OpenConnection::new(Box::new(io), (held, counted))))
     } else {

@@ -1,4 +1,4 @@
-//! Supervises direct connections that are already open: those that another node has admitted, and those that a server's agent reports.
+//! Supervises direct connections that are already open: those that tables or another node have admitted, and those that a server's agent reports.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -9,11 +9,12 @@ use weft_auth::is_refusal;
 use weft_cluster_base::caller::{ANONYMOUS, Caller, Claims, Credential};
 use weft_cluster_base::ids::{InstanceId, Millis};
 use weft_cluster_registry::access;
-use weft_cluster_registry::registry::names::shown;
+use weft_cluster_registry::registry::names::{self, shown};
+use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::call_stats::CallerTicket;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::Error;
+use weft_proto::v1::{CallResult, Error, ErrorCode};
 use weft_telemetry::GaugeGuard;
 use weft_tunnel::messages::{AgentInstance, CallerIdentity, GrantRequest};
 
@@ -22,8 +23,10 @@ use crate::balance::instance_stats::SessionLoad;
 use crate::balance::overload::Admission;
 use crate::call::CallSpec;
 use crate::call::failure::CallError;
+use crate::checks::authorization::allowed_and_recorded;
 use crate::protocols::http1::Http1Pool;
-use crate::stats::ServiceMeter;
+use crate::proxy::outcome::OK;
+use crate::stats::{FinishedCall, ServiceMeter};
 use crate::{CallProxy, CallRouter};
 
 const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -44,13 +47,54 @@ impl Drop for AdoptedConnection {
 }
 
 impl CallProxy<Http1Pool> {
-    /// Takes over an open connection of `client`. Resolves when it is no longer permitted.
-    pub fn adopt_tcp<'a>(&'a self, client: &'a TcpCaller, target: &'a AgentInstance) -> BoxFuture<'a, Error> {
+    /// Counts a connection that the agents' tables have admitted, and the permission that it has used.
+    pub fn count_tcp(&self, caller: &Caller, target: &AgentInstance) {
+        let router = &self.router;
+        let view = router.view.borrow().clone();
+        let call = connect_call(dialling(caller.clone(), target), &target.namespace, &target.service);
+        let Ok(rotation) = router.balancer_pools.get(&view, call.namespace, call.service) else { return };
+        if allowed_and_recorded(&view, &call, "", router.audit.ledger()).is_err() {
+            return;
+        }
+
+        let member = rotation.members.iter().find(|member| member.instance.address == target.address);
+        let finished = FinishedCall {
+            caller,
+            caller_name: call.client_name(),
+            namespace: call.namespace,
+            service: call.service,
+            method: call.method,
+            path: "",
+            instance: member.map(|member| member.id()),
+            attempts: 1,
+            result: CallResult::Success,
+            code: OK,
+            status: None,
+            error: None,
+            latency: Duration::ZERO,
+        };
+        let meter = &rotation.state.meter;
+        rotation.state.calls_metric.inc();
+        meter.record(meter.begin(caller, finished.caller_name), &finished);
+        if let Some(member) = member {
+            member.stats.meter.record(finished.result, finished.latency);
+            meter.tap(&finished);
+        }
+    }
+
+    /// Takes over an open connection of `client`. Resolves when it is no longer permitted. The server's agent is told the client's
+    /// credential, unless it `is_known` there.
+    pub fn adopt_tcp<'a>(
+        &'a self,
+        client: &'a TcpCaller,
+        target: &'a AgentInstance,
+        is_known: bool,
+    ) -> BoxFuture<'a, Error> {
         Box::pin(async move {
             let call = connect_call(dialling(client.caller.clone(), target), &target.namespace, &target.service);
             let adopted = async {
                 let _adopted = self.router.adopt(&call, target);
-                self.renew(client, target).await
+                self.renew(client, target, is_known).await
             };
             let denial = tokio::select! {
                 biased;
@@ -76,8 +120,8 @@ impl CallProxy<Http1Pool> {
     }
 
     /// Tells the instance's agent the caller's current credential, and again whenever the instance is registered anew.
-    async fn renew(&self, client: &TcpCaller, target: &AgentInstance) -> std::convert::Infallible {
-        let mut renewed = None;
+    async fn renew(&self, client: &TcpCaller, target: &AgentInstance, is_known: bool) -> std::convert::Infallible {
+        let mut renewed = find_instance(&self.view(), target).filter(|_| is_known).map(|it| InstanceId(it.id));
         loop {
             let instance = self.router.await_registration(target, renewed).await;
             let renewal = GrantRequest {
@@ -132,6 +176,7 @@ impl CallRouter {
             let view = views.borrow_and_update().clone();
             if let Err(denial) = access::check_call(&view, &call.caller, call.namespace, call.service, &call.target(""))
                 && is_refusal(&denial)
+                && !may_be_open(&view, call, &denial)
             {
                 return denial;
             }
@@ -168,6 +213,15 @@ impl CallRouter {
             }
         }
     }
+}
+
+/// Returns whether a pod's connection may need no role. The registry lacks the pods that have started without a majority.
+fn may_be_open(view: &ClusterView, call: &CallSpec<'_>, denial: &Error) -> bool {
+    let address = call.caller.dialled_instance.as_deref().unwrap_or_default();
+    denial.code() == ErrorCode::PermissionDenied
+        && access::bound_pod(&call.caller).is_some()
+        && names::pod_port_of(call.service).is_some()
+        && view.registry.pod_agents_at(call.namespace, address).next().is_none()
 }
 
 /// The inverse of [`TcpCaller::identity`]. The result serves only to check permissions, never to act.

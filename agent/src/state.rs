@@ -1,0 +1,137 @@
+//! The agent's key, and what it keeps to restart while no node responds.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use rustls::{ClientConfig, ServerConfig};
+use weft_cluster_agent::Table;
+use weft_host::Host;
+use weft_proto::internal::v1::AgentState;
+use weft_tls::self_issued::{self, Fingerprint};
+use weft_tls::{Authority, IssuedCertificate, PkiError};
+use weft_tunnel::IDENTIFIED_ALPN;
+
+use crate::control::{Captured, ControlConnection};
+
+/// The pause after each write, which batches the changes of a rollout.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A private place that outlasts the agent's process. Both methods may block.
+pub trait StateStore: Send + Sync {
+    /// Returns the last bytes, or none.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    fn load(&self) -> io::Result<Vec<u8>>;
+    /// Replaces them atomically.
+    ///
+    /// # Errors
+    /// They cannot be written.
+    fn save(&self, bytes: &[u8]) -> io::Result<()>;
+}
+
+/// The agent's certificate. Its CA's key is dropped at once, so neither another agent nor the next owner of this address can pose
+/// as the workload.
+pub(crate) struct OwnKey {
+    pub(crate) ca_pem: String,
+    pub(crate) certificate: IssuedCertificate,
+    pub(crate) fingerprint: Fingerprint,
+    /// The secret that all its tunnels share.
+    pub(crate) agent_id: Vec<u8>,
+    /// The two ends of connections that tables admit.
+    pub(crate) client: ClientConfig,
+    pub(crate) server: Arc<ServerConfig>,
+}
+
+impl OwnKey {
+    pub(crate) fn generate(host: &Arc<dyn Host>, tls_names: &[String]) -> Result<OwnKey, PkiError> {
+        let authority = Authority::create(&**host, "agent")?;
+        let certificate = authority.issue(&**host, "agent", tls_names, &[])?;
+        let mut agent_id = vec![0; 16];
+        host.entropy(&mut agent_id);
+        OwnKey::new(host, authority.issued().cert_pem, certificate, agent_id)
+    }
+
+    fn new(
+        host: &Arc<dyn Host>,
+        ca_pem: String,
+        certificate: IssuedCertificate,
+        agent_id: Vec<u8>,
+    ) -> Result<OwnKey, PkiError> {
+        let configs = self_issued::configs(host, &ca_pem, &certificate, IDENTIFIED_ALPN);
+        let (client, server) = configs.map_err(|error| PkiError::Invalid(error.to_string()))?;
+        let fingerprint = self_issued::fingerprint(&ca_pem).expect("the configurations have parsed it");
+        Ok(OwnKey { ca_pem, certificate, fingerprint, agent_id, client, server: Arc::new(server) })
+    }
+}
+
+/// The state of an agent with certain settings.
+pub(crate) struct StateKeeper {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) store: Arc<dyn StateStore>,
+    /// Describes those settings.
+    pub(crate) owner: String,
+}
+
+impl StateKeeper {
+    /// Returns the last state with its key, unless there is none or it is of other settings.
+    pub(crate) async fn load(&self) -> Option<(OwnKey, AgentState)> {
+        let store = self.store.clone();
+        let loaded = self.host.run_blocking(move || io::Result::Ok(AgentState::decode(&*store.load()?)?)).await;
+        let state = loaded.inspect_err(|error| tracing::warn!(%error, "cannot read the agent's last state")).ok()?;
+        if state.owner != self.owner {
+            return None;
+        }
+        let certificate = IssuedCertificate { cert_pem: state.certificate_pem.clone(), key_pem: state.key_pem.clone() };
+        let key = OwnKey::new(&self.host, state.ca_pem.clone(), certificate, state.agent_id.to_vec());
+        Some((key.inspect_err(|error| tracing::warn!(%error, "cannot use the agent's last key")).ok()?, state))
+    }
+
+    /// Saves the state whenever it changes. Never returns.
+    pub(crate) async fn keep(self, control: Arc<ControlConnection>) {
+        let mut tables = control.table.subscribe();
+        let mut captured = control.captured.subscribe();
+        let mut descriptions = control.nodes.description.subscribe();
+        let mut has_failed = false;
+        loop {
+            let key = &control.nodes.key;
+            let state = AgentState {
+                ca_pem: key.ca_pem.clone(),
+                certificate_pem: key.certificate.cert_pem.clone(),
+                key_pem: key.certificate.key_pem.clone(),
+                owner: self.owner.clone(),
+                agent_id: key.agent_id.clone().into(),
+                description: descriptions.borrow_and_update().clone(),
+                captured: captured.borrow_and_update().as_ref().map(Captured::to_change),
+                table: Some(tables.borrow_and_update().to_change()),
+            };
+            let store = self.store.clone();
+            let saved = self.host.run_blocking(move || store.save(&state.encode_to_vec())).await;
+            if let (Err(error), false) = (&saved, has_failed) {
+                tracing::warn!(%error, "cannot save the agent's state, so it needs a node to restart");
+            }
+            has_failed = saved.is_err();
+
+            tokio::time::sleep(PAUSE).await;
+            tokio::select! {
+                biased;
+                Ok(()) = tables.changed() => {}
+                Ok(()) = captured.changed() => {}
+                Ok(()) = descriptions.changed() => {}
+            }
+        }
+    }
+}
+
+/// Gives an agent that has not contacted a node yet the knowledge of its predecessor.
+pub(crate) fn restore(state: AgentState, control: &ControlConnection) {
+    if let Some(description) = state.description {
+        control.nodes.describe(description);
+    }
+    if let Some(change) = state.captured {
+        control.apply(&mut Captured::default(), change);
+    }
+    control.table.send_replace(Table::from_change(state.table.unwrap_or_default()));
+}
