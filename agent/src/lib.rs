@@ -129,10 +129,10 @@ pub struct Offer {
 pub struct ServedPort {
     /// The service's name, such as `http:reviews`.
     pub service: String,
-    /// The port, with its loopback address.
+    /// The port, with the address that `--serve` names, or else the loopback address.
     pub address: SocketAddr,
-    /// Whether connections use that address even if the server also listens on the host's own.
-    pub is_loopback_forced: bool,
+    /// Whether `--serve` names that address, so that callers may appear local.
+    pub names_address: bool,
     /// The health check, which nodes run through the agent.
     pub check: HealthCheck,
     /// The metadata of this port's instance, in addition to [`Offer::metadata`]. A change registers the instance again.

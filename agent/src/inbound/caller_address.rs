@@ -27,6 +27,9 @@ pub const FLIPPED_PORT_BIT: u16 = 0x8000;
 
 /// The packet rules that give a connection within this host another source address.
 pub trait SourceRules: Send + Sync {
+    /// Returns whether the host has them now.
+    fn are_installed(&self) -> bool;
+
     /// Connects to a server of this host. Also returns the address that the server sees, which has the IP address `caller`.
     ///
     /// # Errors

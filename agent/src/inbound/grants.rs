@@ -250,6 +250,10 @@ impl Grants {
         }
     }
 
+    pub(super) fn check_rules(&self, port: &WorkloadPort, node: SocketAddr) -> io::Result<()> {
+        port.check_rules(self.as_caller.as_ref(), node)
+    }
+
     /// Connects from the address of the caller, or else of the node. Apache treats a connection from its own address as local.
     pub(super) async fn connect(
         &self,
@@ -258,6 +262,7 @@ impl Grants {
         caller: Option<IpAddr>,
         dialled: Option<IpAddr>,
     ) -> io::Result<(Connection, Option<MeshAddress>)> {
+        self.check_rules(port, node)?;
         let source = self.as_caller.as_ref().map(|dialer| (dialer, caller.unwrap_or(node.ip())));
         timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, source, dialled)).await?
     }

@@ -211,7 +211,7 @@ impl InboundRelay {
         match &connected {
             // A port that the host forwards to a container has no listener.
             Ok((connection, _)) => self.tasks.starts.mark_started(connection.remote.port()),
-            Err(_) if port.is_of_pod() => {}
+            Err(error) if port.is_of_pod() || error.kind() == io::ErrorKind::PermissionDenied => {}
             Err(_) => self.tasks.starts.mark_stopped(port.addresses(&self.host, node)),
         }
         connected.map(|(connection, in_mesh)| (connection.io, in_mesh))
@@ -219,6 +219,7 @@ impl InboundRelay {
 
     /// Confirms that the workload accepts connections, and relays nothing.
     async fn check(&self, mut node: PeerTls, port: &WorkloadPort, remote: SocketAddr) -> io::Result<()> {
+        self.grants.check_rules(port, remote)?;
         // The kubelet's probes decide whether a pod's application gets calls, so only its agent is checked.
         // Connections would fill a busy server's backlog, and MySQL blocks an address after 100 of them without a login.
         if port.is_of_pod() || port.has_listener(&self.host, remote).await {

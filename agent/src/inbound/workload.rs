@@ -1,10 +1,11 @@
 //! Connects to a port of the workload.
 //!
-//! Many servers trust callers on loopback: PostgreSQL asks them for no password. Connections therefore go to the host's own
-//! address, from that or the caller's, and use loopback only if `--serve` names it or the node is on loopback too.
+//! Many servers trust local callers: PostgreSQL asks them for no password. Connections therefore go to the host's own
+//! address, from the caller's. They come from this host only if `--serve` names an address, or the node is on loopback too.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 
 use tokio::time::timeout;
@@ -22,13 +23,14 @@ pub(crate) struct WorkloadPort {
     pub(crate) instance: AgentInstance,
     pub(crate) has_proxy_protocol: bool,
     loopback: SocketAddr,
-    is_loopback_forced: bool,
+    names_address: bool,
     /// For a pod, the only addresses to connect to. Otherwise empty.
     pod_ips: Vec<IpAddr>,
     /// The agent's address, unless it listens on all.
     listen_ip: Option<IpAddr>,
     listeners: Listeners,
     untranslated_warning: Once,
+    is_refused: AtomicBool,
 }
 
 impl WorkloadPort {
@@ -43,10 +45,11 @@ impl WorkloadPort {
             },
             has_proxy_protocol: port.has_proxy_protocol,
             loopback: port.address,
-            is_loopback_forced: port.is_loopback_forced,
+            names_address: port.names_address,
             pod_ips: Vec::new(),
             listeners: Listeners::new(port.address),
             untranslated_warning: Once::new(),
+            is_refused: AtomicBool::new(false),
         }
     }
 
@@ -56,12 +59,28 @@ impl WorkloadPort {
             instance: AgentInstance::default(),
             has_proxy_protocol: false,
             loopback: (Ipv4Addr::LOCALHOST, port).into(),
-            is_loopback_forced: false,
+            names_address: false,
             listen_ip: pod_ips.first().copied(),
             pod_ips,
             listeners: Listeners::new((Ipv4Addr::LOCALHOST, port).into()),
             untranslated_warning: Once::new(),
+            is_refused: AtomicBool::new(false),
         }
+    }
+
+    /// Fails if callers would appear local, because the host has no packet rules.
+    pub(super) fn check_rules(&self, dialer: Option<&CallerDialer>, node: SocketAddr) -> io::Result<()> {
+        let needs_rules = !self.is_of_pod() && !self.names_address && !node.ip().to_canonical().is_loopback();
+        let is_refused = needs_rules && !dialer.is_some_and(|dialer| dialer.rules.are_installed());
+        if !self.is_refused.swap(is_refused, Ordering::Relaxed) && is_refused {
+            tracing::warn!(
+                service = self.instance.service,
+                "the host has no packet rules for this server, so it gets no calls; install those of --print-rules, or write \
+                 --serve SERVICE=127.0.0.1:{} if it may treat all callers as local",
+                self.loopback.port()
+            );
+        }
+        if is_refused { Err(io::Error::new(io::ErrorKind::PermissionDenied, "no packet rules")) } else { Ok(()) }
     }
 
     pub(super) fn is_of_pod(&self) -> bool {
@@ -89,7 +108,7 @@ impl WorkloadPort {
             }
             return host.connect(SocketAddr::new(*last, self.loopback.port())).await;
         }
-        if self.is_loopback_forced || node.ip().to_canonical().is_loopback() {
+        if self.names_address || node.ip().to_canonical().is_loopback() {
             return host.connect(self.loopback).await;
         }
 
@@ -108,7 +127,7 @@ impl WorkloadPort {
     /// Returns whether the kernel lists the server's socket. It does not if the host forwards the port to a container.
     pub(super) async fn has_listener(&self, host: &Arc<dyn Host>, node: SocketAddr) -> bool {
         match self.own_address(host, node) {
-            Ok(own) if !self.is_loopback_forced => self.listeners.has_server(host, own.ip()).await,
+            Ok(own) if !self.names_address => self.listeners.has_server(host, own.ip()).await,
             _ => false,
         }
     }
@@ -116,7 +135,7 @@ impl WorkloadPort {
     /// Returns the addresses at which the server may listen.
     pub(super) fn addresses(&self, host: &Arc<dyn Host>, node: SocketAddr) -> Vec<SocketAddr> {
         match self.own_address(host, node) {
-            Ok(own) if !self.is_loopback_forced => {
+            Ok(own) if !self.names_address => {
                 let mut addresses = vec![own];
                 addresses.extend(self.listeners.alternative());
                 addresses.dedup();
@@ -136,7 +155,7 @@ impl WorkloadPort {
         dialled: Option<IpAddr>,
     ) -> io::Result<(Connection, Option<MeshAddress>)> {
         let is_local = |ip: IpAddr| ip.to_canonical().is_loopback();
-        if self.is_loopback_forced || is_local(node.ip()) {
+        if self.names_address || is_local(node.ip()) {
             return Ok((self.connect(host, node).await?, None));
         }
         let dialled = dialled.map(|ip| SocketAddr::new(ip, self.loopback.port()));

@@ -182,6 +182,8 @@ def requests_have_the_identity_of_their_agent(_):
     seen = page("/v1/topics", {"authorization": "Bearer of-the-user", "weft-destination": "other:8081", **forged})
     assert (seen["weft-principal"], seen["authorization"], seen.get("x-forwarded-proto")) == ("front", "Bearer of-the-user", None)
     assert not {"weft-token", "weft-destination"} & set(seen), seen
+    # Neither the parameters nor the limits of Weft's own API apply.
+    assert len(page("/?weft-token=own", {"cookie": "c" * 40_000})["cookie"]) == 40_000
 
     admin("topic create orders")
     plain = "env -i ./weft --server 127.0.0.1:7400 --namespace shop"

@@ -204,6 +204,7 @@ def health_checks_do_not_connect(_):
 def a_server_that_has_just_started_can_be_called_back(mesh):
     # It invites a call, as a new member of a cluster does. `app0` makes one attempt.
     stop(mesh.agents["front"])
+    site.install_rules("front", f"{FLAGS['front']} --serve tcp:member={PORT}")
     mesh.start_agent("front", f"--serve tcp:member={PORT}")
     try:
         for _ in range(3):
@@ -217,6 +218,7 @@ def a_server_that_has_just_started_can_be_called_back(mesh):
                     assert first.recv(99) == b"hello"
     finally:
         stop(mesh.agents["front"])
+        site.install_rules("front", FLAGS["front"])
         mesh.start_agent("front")
 
 
@@ -405,6 +407,11 @@ def bypasses_are_reported_in_both_directions(_):
 
     run("outside", f"bash -c ': < /dev/tcp/{ip('app0')}/{PROXY_PORT}'")
     agent = site.start_agent("outside", "workload", f"--serve tcp:permissive={PORT}")
+    # Without packet rules, callers would appear local.
+    until(lambda: "no packet rules" in Path("outside-workload.log").read_text())
+    assert not healthy("tcp:permissive")
+    stop(agent)
+    agent = site.start_agent("outside", "workload", f"--serve tcp:permissive={ip('outside')}:{PORT}")
     until(lambda: healthy("tcp:permissive"))
     run("standby", f"bash -c 'exec 3<> /dev/tcp/{ip('outside')}/{PORT}; echo reset >&3; ! read -u 3'")
     until(lambda: (True, ip("standby"), PORT) in reported(), 30)

@@ -31,8 +31,14 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
     match command {
         Command::Register(register) => register::run(&register, &client, output).await,
         Command::Deregister { name, address } => {
+            // A role may allow removing an instance, but not describing its service.
+            let instances = client.services().describe(&name).await.map(|it| it.instances).unwrap_or_default();
+            let has_lease = instances.iter().any(|instance| instance.address == address && instance.ttl_ms > 0);
             client.services().deregister(&name, &address).await?;
-            output.print_result(&json!({"deregistered": address}), format_args!("deregistered {address} from {name}"))
+            let caveat =
+                if has_lease { "; it has a lease, so it returns unless you stop its agent or its program" } else { "" };
+            let text = format_args!("deregistered {address} from {name}{caveat}");
+            output.print_result(&json!({"deregistered": address}), text)
         }
         Command::List => list(&client.services().list().await?, &CallReport::fetch(&client, "").await, output),
         Command::Describe { name } => describe(&client, &name, output).await,

@@ -175,6 +175,19 @@ impl ApiConfig {
         self.connection_settings().check("api", &other_timeouts, false)
     }
 
+    /// Returns the limits for a workload's calls to other services. It had none before it got an agent, so only its memory bounds them.
+    pub(crate) fn for_workloads(&self) -> ApiConfig {
+        const MANY: u32 = 100_000;
+        ApiConfig {
+            streams_max: self.streams_max.max(MANY),
+            resets_burst: self.resets_burst.max(MANY),
+            resets_per_second: self.resets_per_second.max(MANY),
+            resets_pending_max: self.resets_pending_max.max(MANY / 10),
+            header_bytes_max: self.header_bytes_max.max(ByteSize::kib(128)),
+            ..self.clone()
+        }
+    }
+
     fn check_sizes(&self) -> Result<(), InvalidSetting> {
         let window = 64 << 10..=1u64 << 30;
         for (key, value, range) in [

@@ -46,7 +46,7 @@ pub(super) async fn serve(
     let wire = MeteredIo::new(Box::new(AuthorityListIo::new(io))).after(first.bytes()).for_http2_client();
     let stats = wire.stats();
     let mut outbox = wire.outbox();
-    let handshake = builder(&listener.config, &share).handshake::<_, Bytes>(wire);
+    let handshake = builder(peer.origin.limits(listener), &share).handshake::<_, Bytes>(wire);
     let connection = match tokio::time::timeout(listener.config.handshake_timeout, handshake).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "a client's HTTP/2 handshake failed"),
@@ -140,7 +140,7 @@ impl<'a> Http2Connection<'a> {
         peer: Peer,
     ) -> Http2Connection<'a> {
         let ping_pong = connection.ping_pong().expect("it is taken once");
-        let health = ConnectionHealth::new(&limits(&listener.config), Instant::now().into_std());
+        let health = ConnectionHealth::new(&limits(peer.origin.limits(listener)), Instant::now().into_std());
         let mut check_timer = tokio::time::interval(health.period());
         check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let turn = YieldOnce::default();

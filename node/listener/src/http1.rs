@@ -61,7 +61,8 @@ pub(super) async fn serve(
     let wire = MeteredIo::new(io).after(first.bytes()).until(&dropped);
     let stats = wire.stats();
     let mut outbox = wire.outbox();
-    let header_bytes_max = usize::try_from(listener.config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
+    let limits = peer.origin.limits(listener);
+    let header_bytes_max = usize::try_from(limits.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
     let buffer_bytes_max = header_bytes_max.max(BUFFER_BYTES_MIN);
     let state = Arc::new(Http1State::new(buffer_bytes_max));
     let shared_listener = listener.clone();
@@ -79,7 +80,7 @@ pub(super) async fn serve(
         // hyper's timeout would also run between requests. `TimeoutTracker` distinguishes the two.
         .header_read_timeout(None)
         .max_buf_size(buffer_bytes_max)
-        .max_headers(http_requests::headers_max(&listener.config))
+        .max_headers(http_requests::headers_max(limits))
         // `ClientIo` detects clients that have left.
         .half_close(true)
         .serve_connection(TokioIo::new(ProblemRewriter::new(io, state.clone())), service)
@@ -219,7 +220,7 @@ impl Http1State {
         // (request smuggling). The connection is therefore closed after any chunked request (RFC 9112 §6.1).
         let encoding = request.headers().get(TRANSFER_ENCODING).cloned();
         let is_known = encoding.as_ref().is_none_or(|encoding| encoding.as_bytes().eq_ignore_ascii_case(b"chunked"));
-        let admitted = if is_known { http_requests::admit(listener, &request) } else { Err(unknown_encoding()) };
+        let admitted = if is_known { http_requests::admit(listener, &request, &peer) } else { Err(unknown_encoding()) };
         let (mut response, open) = match admitted {
             Ok(open) => (http_requests::route(listener, request, &peer).await, Some(open)),
             Err(problem) => {

@@ -38,13 +38,17 @@ pub(super) fn headers_max(config: &ApiConfig) -> usize {
 }
 
 /// Checks the size of a request's headers and reserves its memory.
-pub(super) fn admit<B>(listener: &Arc<ListenerState>, request: &Request<B>) -> Result<RequestGuard, Problem> {
+pub(super) fn admit<B>(
+    listener: &Arc<ListenerState>,
+    request: &Request<B>,
+    peer: &Peer,
+) -> Result<RequestGuard, Problem> {
     let memory_bytes = request_bytes(request.uri(), request.headers());
     let bytes = match request.version() {
         Version::HTTP_2 => memory_bytes,
         _ => memory_bytes - HTTP1_HEADER_DISCOUNT_BYTES * request.headers().len(),
     };
-    let bytes_max = listener.config.header_bytes_max.as_u64();
+    let bytes_max = peer.origin.limits(listener).header_bytes_max.as_u64();
     if bytes as u64 > bytes_max {
         const LIMIT: &str = "api.header_bytes_max";
         listener.metrics.headers_refused.inc();
@@ -72,7 +76,9 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
-    if let Err(problem) = query_token::move_to_header(&mut request) {
+    if !peer.origin.is_between_workloads()
+        && let Err(problem) = query_token::move_to_header(&mut request)
+    {
         return problem.into_response();
     }
     peer.origin.rewrite(request.headers_mut());
@@ -110,7 +116,7 @@ pub(super) fn dispatch(
     peer: Peer,
     window: Option<TrackedWindow>,
 ) {
-    let admitted = admit(listener, &request).map(|open| open.with_window(window));
+    let admitted = admit(listener, &request, &peer).map(|open| open.with_window(window));
     let timeout = listener.config.stream_write_timeout;
     let listener = listener.clone();
     let tasks = listener.tasks.clone();

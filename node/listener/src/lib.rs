@@ -142,6 +142,7 @@ struct ListenerState {
     http: HttpHandler,
     http_matcher: HttpRouteMatcher,
     config: ApiConfig,
+    workload_config: ApiConfig,
     metrics: ListenerMetrics,
     accept_metrics: AcceptMetrics,
     budget: MemoryBudget,
@@ -181,6 +182,7 @@ impl ClientListener {
             proxies::TrustedProxies::parse(&config.trusted_proxies).expect("the configuration has been checked");
         metrics.trusts_visitors.set((!config.public_listen.is_empty() && proxies.has_all_visitors()).into());
         let inner = ListenerState {
+            workload_config: config.for_workloads(),
             routes: routes.routes.prepare(),
             calls: routes.calls,
             http: routes.http,

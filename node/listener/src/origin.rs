@@ -6,6 +6,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_routing::route;
 
+use super::{ApiConfig, ListenerState};
+
 const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
 const DESTINATION: HeaderName = HeaderName::from_static(route::DESTINATION);
 
@@ -56,6 +58,16 @@ impl Origin {
                 headers.entry(NAMESPACE).or_insert_with(|| workload.namespace.clone());
             }
         }
+    }
+
+    /// Returns whether the requests are those of a workload to another service.
+    pub(super) fn is_between_workloads(&self) -> bool {
+        matches!(self, Origin::Agent(workload) if workload.destination.is_some())
+    }
+
+    /// Returns the limits of its streams and headers.
+    pub(super) fn limits<'a>(&self, listener: &'a ListenerState) -> &'a ApiConfig {
+        if self.is_between_workloads() { &listener.workload_config } else { &listener.config }
     }
 
     /// Returns whether the node itself serves paths such as that of gRPC health checks.

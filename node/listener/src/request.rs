@@ -46,9 +46,10 @@ pub(super) fn dispatch(
         return true;
     }
     let headers_bytes = request_bytes(request.uri(), request.headers());
-    if headers_bytes as u64 > listener.config.header_bytes_max.as_u64() {
+    let bytes_max = peer.origin.limits(listener).header_bytes_max.as_u64();
+    if headers_bytes as u64 > bytes_max {
         listener.metrics.headers_refused.inc();
-        reject_large_headers(headers_bytes, listener.config.header_bytes_max.as_u64(), &mut respond);
+        reject_large_headers(headers_bytes, bytes_max, &mut respond);
         return true;
     }
     if let Some(rejection) = grpc_checks::rejection(&request) {

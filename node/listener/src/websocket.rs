@@ -56,7 +56,7 @@ pub(super) fn dispatch(
     peer: Peer,
     window: Option<TrackedWindow>,
 ) {
-    let admitted = http_requests::admit(listener, &request).and_then(|open| {
+    let admitted = http_requests::admit(listener, &request, &peer).and_then(|open| {
         let grant = listener.budget.take(SOCKET_BYTES).ok_or_else(|| http_requests::no_memory(listener))?;
         // A proxied WebSocket occupies a connection to an instance, so it counts against the connection limit.
         let slot = ConnectionSlot::take(listener).ok_or_else(|| connection_limit_error(listener))?;

@@ -15,6 +15,7 @@ mod backoff;
 pub mod call_topics;
 mod feature;
 pub mod instance_metadata;
+pub mod open_port;
 pub mod pod_status;
 pub mod rng;
 pub mod text;

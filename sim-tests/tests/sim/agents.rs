@@ -106,7 +106,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
     let ports = vec![ServedPort {
         service: SERVICE.into(),
         address: address(SERVER_PORT),
-        is_loopback_forced: true,
+        names_address: true,
         has_proxy_protocol: false,
         check: Default::default(),
         metadata: watch::channel(Vec::new()).1,

@@ -45,6 +45,11 @@ def service(name: str, port: Object, **spec: object) -> Object:
     return resource("v1", "Service", name, spec={"selector": {"app": name}, "ports": [port], **spec})
 
 
+def declared(name: str, undeclared: Object) -> Object:
+    """Returns a Service whose requests nodes proxy as those of the Weft service `name`."""
+    return undeclared | {"metadata": undeclared["metadata"] | {"annotations": {"weft.dev/service": name}}}
+
+
 def http_server(name: str, mode: str = "http") -> Object:
     return pod(name, program(mode), ports=[{"containerPort": 8080}], readinessProbe=probe(httpGet={"port": 8080}))
 
@@ -71,7 +76,7 @@ def deploy() -> None:
     peer["spec"]["terminationGracePeriodSeconds"] = 60
     apply(
         workload("Deployment", http_server("web")),
-        service("web", {"name": "http", "port": 80, "targetPort": 8080}),
+        declared("http:web", service("web", {"name": "http", "port": 80, "targetPort": 8080})),
         workload("Deployment", cart),
         service("cart", {"name": "grpc", "port": 8081}),
         workload("Deployment", database),

@@ -19,8 +19,7 @@ pub struct Agent {
     #[arg(long = "upstream", value_name = "[IP:]PORT=ALIAS", value_parser = parse_upstream)]
     pub upstreams: Vec<(SocketAddr, String)>,
     /// Service that the application offers on a port, such as tcp:redis=6379 or http:reviews=9080,http:/health.
-    /// Callers arrive from the host's own address, or from theirs if it is a TCP service with the agent's rules.
-    /// IP must be a loopback address. Callers then arrive from loopback, which many servers trust.
+    /// It needs the rules of --print-rules, or an IP of this host, from which all callers then arrive. Many servers trust those.
     /// CHECK is as in `weft service register`, and tcp by default. Repeatable.
     #[arg(long = "serve", value_name = "SERVICE=[IP:]PORT[,CHECK]", value_parser = parse_port)]
     pub ports: Vec<AgentPort>,
@@ -84,7 +83,7 @@ pub struct AgentPort {
     pub service: String,
     pub address: SocketAddr,
     /// Whether the flag names an IP address.
-    pub is_loopback_forced: bool,
+    pub names_address: bool,
     pub check: Kind,
 }
 
@@ -101,16 +100,20 @@ fn parse_port(text: &str) -> Result<AgentPort, String> {
     let (local, check) = rest.split_once(',').unwrap_or((rest, "tcp"));
     Ok(AgentPort {
         service: service.to_owned(),
-        address: parse_loopback(local)?,
-        is_loopback_forced: local.contains(':'),
+        address: parse_address(local).ok_or_else(|| format!("{local:?} is not a port: use PORT or IP:PORT"))?,
+        names_address: local.contains(':'),
         check: check_kind(check).map_err(|error| error.to_string())?,
     })
 }
 
-/// On any other address, plaintext would cross the network, and other machines could use the application's identity.
-fn parse_loopback(text: &str) -> Result<SocketAddr, String> {
+fn parse_address(text: &str) -> Option<SocketAddr> {
     let address = text.parse().ok().or_else(|| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, text.parse().ok()?))));
-    let address = address.filter(|address| address.ip().is_loopback() && address.port() != 0);
+    address.filter(|address| !address.ip().is_unspecified() && address.port() != 0)
+}
+
+/// On any other address, other machines could use the application's identity.
+fn parse_loopback(text: &str) -> Result<SocketAddr, String> {
+    let address = parse_address(text).filter(|address| address.ip().is_loopback());
     address.ok_or_else(|| format!("{text:?} is not a loopback port: use PORT, 127.X.Y.Z:PORT or [::1]:PORT"))
 }
 
@@ -119,14 +122,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fuzz_addresses_stay_on_loopback() {
+    fn fuzz_upstreams_stay_on_loopback() {
         let valid = ["6379=redis:6379", "[::1]:1=weft", "http:a=127.0.1.2:80,http:/health"];
         assert!(valid.iter().all(|text| parse_upstream(text).is_ok() != parse_port(text).is_ok()));
         assert!(["0.0.0.0:1=a:1", "0=a:1", "1=a", "a:1"].iter().all(|text| parse_upstream(text).is_err()));
         weft_fuzz::run(&valid.map(Vec::from), |input| {
             let text = String::from_utf8_lossy(input);
-            let found = [parse_upstream(&text).map(|it| it.0), parse_port(&text).map(|it| it.address)];
-            assert!(found.iter().flatten().all(|address| address.ip().is_loopback()));
+            assert!(parse_upstream(&text).iter().all(|(address, _)| address.ip().is_loopback()));
+            assert!(parse_port(&text).iter().all(|port| port.names_address || port.address.ip().is_loopback()));
         });
     }
 }

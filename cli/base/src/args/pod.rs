@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use weft_common::open_port::OpenPort;
 
 use super::parse_server;
 
@@ -15,10 +16,10 @@ pub struct Inject {
     /// Weft's container image. Default: `weft`, tagged with this binary's version.
     #[arg(long, env = "WEFT_AGENT_IMAGE")]
     pub image: Option<String>,
-    /// Address at which pods reach the nodes.
-    #[arg(long, value_name = "ADDR", env = "WEFT_AGENT_SERVER", value_parser = parse_server)]
+    /// Addresses at which pods reach the nodes, separated by commas.
+    #[arg(long, value_name = "ADDR", env = "WEFT_AGENT_SERVER", value_delimiter = ',', value_parser = parse_server)]
     #[arg(default_value = "https://weft.bus.svc:7400")]
-    pub agent_server: String,
+    pub agent_server: Vec<String>,
     /// Keep accepting direct connections, for clients that have no agent yet.
     #[arg(long)]
     pub permissive: bool,
@@ -35,9 +36,9 @@ pub struct PodFlags {
     /// With --install-rules, only close the ports, and leave outgoing connections alone. Use it while no agent runs.
     #[arg(long, requires = "install_rules")]
     pub incoming_only: bool,
-    /// Port that the rules leave open for direct connections. Repeatable.
-    #[arg(long = "open", value_name = "PORT")]
-    pub open_ports: Vec<u16>,
+    /// Port that the rules leave open for direct connections, or with /udp only for UDP. Repeatable.
+    #[arg(long = "open", value_name = "PORT[/udp]")]
+    pub open_ports: Vec<OpenPort>,
     /// Destination port whose outgoing connections the rules neither redirect nor refuse. Repeatable.
     #[arg(long = "bypass", value_name = "PORT")]
     pub bypass_ports: Vec<u16>,

@@ -57,6 +57,13 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         return pod::deregister(ip).await;
     }
 
+    for AgentPort { address, .. } in args.ports.iter().filter(|port| port.names_address) {
+        // Plaintext must not cross the network.
+        std::net::UdpSocket::bind((address.ip(), 0)).map_err(|error| {
+            Failure::invalid(format!("--serve names {address}, which is not an address of this host: {error}"))
+        })?;
+    }
+
     let stop = stop_on_signal()?;
     let mut log = LogConfig::default();
     log.filter = std::env::var("WEFT_LOG__FILTER").unwrap_or(log.filter);
@@ -183,12 +190,12 @@ fn check_ports(args: &args::Agent) -> Result<(), Failure> {
 }
 
 fn served_port(port: AgentPort, ips: &watch::Receiver<Vec<IpAddr>>, args: &args::Agent) -> ServedPort {
-    let AgentPort { service, address, is_loopback_forced, check } = port;
+    let AgentPort { service, address, names_address, check } = port;
     ServedPort {
         has_proxy_protocol: args.proxy_protocol.contains(&service),
         service,
         address,
-        is_loopback_forced,
+        names_address,
         check: HealthCheck { kind: Some(check), ..HealthCheck::default() },
         metadata: addresses::follow_metadata(ips.clone(), address.port(), args.metadata.clone()),
     }

@@ -15,7 +15,8 @@ pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failu
     let Some(ip) = args.pod.pod_ip.filter(|ip| !ip.to_canonical().is_loopback() && !ip.is_unspecified()) else {
         return Err(Failure::invalid("--serve-pod requires the pod's address: set --pod-ip"));
     };
-    let strict = StrictPorts { closed: args.closed_ports.clone(), open: args.pod.open_ports.clone() };
+    let open = args.pod.open_ports.iter().filter_map(|port| port.for_tcp()).collect();
+    let strict = StrictPorts { closed: args.closed_ports.clone(), open };
     Ok(Pod {
         listener: super::listen(host, SocketAddr::new(ip, args.listen.port())).await?,
         ips: super::addresses::of_workload(args.listen.ip(), Some(ip)),

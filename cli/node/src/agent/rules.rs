@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use weft_cli_base::args::Agent;
 use weft_cli_base::failure::Failure;
+use weft_common::open_port::OpenPort;
 use weft_kubernetes_cli::lifecycle::PROBE_PORT;
 
 use updates::Marker;
@@ -164,7 +165,7 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
 
 /// Returns whether the rules let a server see its callers' addresses. See [`sources`].
 pub(super) fn translates_sources(args: &Agent) -> bool {
-    args.serve_pod || args.ports.iter().any(|port| !port.is_loopback_forced)
+    args.serve_pod || args.ports.iter().any(|port| !port.names_address)
 }
 
 /// Returns a rule for each family, which matches the connections that the agent opens for a caller.
@@ -239,11 +240,21 @@ fn destination_rules(args: &Agent, user: u32, capture: u16) -> Vec<Vec<Step>> {
 
 /// Returns the served ports that other hosts must not reach directly.
 fn closed_ports(args: &Agent) -> BTreeSet<u16> {
-    args.ports.iter().map(|port| port.address.port()).filter(|port| !args.pod.open_ports.contains(port)).collect()
+    let is_open = |port: &u16| args.pod.open_ports.iter().any(|open| open.for_tcp() == Some(*port));
+    args.ports.iter().map(|port| port.address.port()).filter(|port| !is_open(port)).collect()
+}
+
+/// Returns the rules that admit the traffic of `--open`.
+fn open_rules(args: &Agent, step: fn(Protocol, u16) -> Step) -> Vec<Vec<Step>> {
+    let steps = |port: &OpenPort| {
+        port.for_tcp().map(|number| step(Protocol::Tcp, number)).into_iter().chain([step(Protocol::Udp, port.number)])
+    };
+    returns(args.pod.open_ports.iter().flat_map(steps))
 }
 
 fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
     let mut rules = returns([Step::FromLoopback]);
+    rules.extend(open_rules(args, Step::Port));
     for port in closed_ports(args) {
         rules.extend([
             vec![Step::Port(Protocol::Tcp, port), Step::Reset],
@@ -251,7 +262,6 @@ fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
         ]);
     }
     if args.close_ports {
-        rules.extend(returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::Port, *port))));
         rules.extend(returns([Step::Port(Protocol::Tcp, args.listen.port())]));
         rules.extend(returns(DHCP_CLIENT_PORTS.map(|port| Step::Port(Protocol::Udp, port))));
         rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::NewFlow, Step::Reject]]);
@@ -263,7 +273,7 @@ fn pod_rules(args: &Agent) -> Vec<Vec<Step>> {
     let own = [args.listen.port(), PROBE_PORT];
     let mut rules = returns([Step::FromLoopback]);
     rules.extend(returns(own.map(|port| Step::Port(Protocol::Tcp, port))));
-    rules.extend(returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::Port, *port))));
+    rules.extend(open_rules(args, Step::Port));
     // A closed port's number may also be the local one of an outgoing connection.
     rules.extend(args.closed_ports.iter().flat_map(|port| refusals(&[], Step::Port, *port)));
     if args.closed_ports.is_empty() {
@@ -274,13 +284,12 @@ fn pod_rules(args: &Agent) -> Vec<Vec<Step>> {
 
 /// Closes the ports that the host forwards to containers.
 fn published_rules(args: &Agent) -> Vec<Vec<Step>> {
+    let mut rules = open_rules(args, Step::OriginalPort);
     if !args.close_ports {
-        return closed_ports(args)
-            .into_iter()
-            .flat_map(|port| refusals(&[Step::Translated], Step::OriginalPort, port))
-            .collect();
+        let closed = closed_ports(args).into_iter();
+        rules.extend(closed.flat_map(|port| refusals(&[Step::Translated], Step::OriginalPort, port)));
+        return rules;
     }
-    let mut rules = returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::OriginalPort, *port)));
     rules.push(vec![Step::Translated, Step::Opens(true), Step::Reset]);
     rules.push(vec![Step::Translated, Step::NewFlow, Step::Reject]);
     rules

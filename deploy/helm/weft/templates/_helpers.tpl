@@ -223,6 +223,13 @@ rejects an environment variable that is listed twice. */}}
 {{ .Release.Namespace }}-{{ include "weft.fullname" . }}-inject
 {{- end -}}
 
+{{/* The addresses at which a new agent looks for the nodes. Without a majority, the Service has no endpoints, so the first
+three pods follow it. A list that followed `replicas` would restart the nodes when you scale. */}}
+{{- define "weft.agentServers" -}}
+{{ include "weft.host" . }}:7400
+{{- range until 3 }},https://{{ include "weft.fullname" $ }}-{{ . }}.{{ include "weft.nodes" $ }}.{{ $.Release.Namespace }}.svc:7400{{ end }}
+{{- end -}}
+
 {{/* The keys of the configuration table `kubernetes.webhook`, as JSON. */}}
 {{- define "weft.webhookConfig" -}}
 {{- $agents := .Values.agents -}}
@@ -230,7 +237,7 @@ rejects an environment variable that is listed twice. */}}
 {{- $keys := dict "listen" (printf "%s:%s" $any (include "weft.webhookPort" .)) "name" (include "weft.webhookName" .) -}}
 {{- $_ := set $keys "cni" (not (empty ($agents.cni).enabled)) -}}
 {{- $_ := set $keys "agent_image" (default (include "weft.image" .) $agents.image) -}}
-{{- $_ := set $keys "agent_server" (printf "%s:7400" (include "weft.host" .)) -}}
+{{- $_ := set $keys "agent_server" (include "weft.agentServers" .) -}}
 {{- $_ := set $keys "agent_ca" "/ports/ca.crt" -}}
 {{- $secrets := list -}}
 {{- range default .Values.imagePullSecrets $agents.imagePullSecrets }}{{ $secrets = append $secrets .name }}{{ end -}}

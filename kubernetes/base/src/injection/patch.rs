@@ -1,9 +1,11 @@
 //! Adds the agent to a pod or a pod template, and removes it.
 
 use std::collections::BTreeSet;
+use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
+use weft_common::open_port::OpenPort;
 
 use super::containers::{self, AGENT, CA_ANNOTATION, RULES};
 use super::object::{
@@ -120,7 +122,8 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
             settings.mode == Mode::Strict
         }
     };
-    let open = annotated_ports(pod, "open-ports")?;
+    let listed: BTreeSet<OpenPort> = annotated_ports(pod, "open-ports")?;
+    let open = listed.iter().filter_map(OpenPort::for_tcp).collect();
     let closed = match &settings.closable_ports {
         _ if !is_strict => ClosedPorts::Only(BTreeSet::new()),
         Some(closable) => ClosedPorts::Only(closable - &open),
@@ -138,7 +141,8 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
 
     let mut flags = [vec!["--serve-pod".to_owned(), format!("--capture={CAPTURE_PORT}")], closed.flags()].concat();
     let mut rule_flags = flags.clone();
-    rule_flags.extend(annotated_ports(pod, "bypass-ports")?.iter().map(|port| format!("--bypass={port}")));
+    rule_flags.extend(listed.iter().filter(|port| is_strict && port.is_udp_only).map(|port| format!("--open={port}")));
+    rule_flags.extend(annotated_ports::<u16>(pod, "bypass-ports")?.iter().map(|port| format!("--bypass={port}")));
     for list in CONTAINER_LISTS {
         for container in list_mut(pod, list)? {
             flags.extend(probes::redirect(container, |port| closed.contains(port)));
@@ -214,7 +218,7 @@ fn check_supported(pod: &Value, settings: &AgentSettings) -> Result<()> {
     bail!("{problem}: change that, or annotate it with weft.dev/inject: \"false\"")
 }
 
-fn annotated_ports(pod: &Value, name: &str) -> Result<BTreeSet<u16>> {
+fn annotated_ports<P: FromStr + Ord>(pod: &Value, name: &str) -> Result<BTreeSet<P>> {
     let list = annotation_text(pod, name)?.unwrap_or_default();
     let ports: Option<_> = split(list).map(|port| port.parse().ok()).collect();
     ports.with_context(|| format!("weft.dev/{name} is {list:?}: list port numbers, such as \"80,9090\""))

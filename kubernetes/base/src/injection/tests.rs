@@ -65,6 +65,13 @@ fn strict_mode_redirects_the_probes_of_closed_ports() {
 }
 
 #[test]
+fn a_udp_port_opens_no_tcp_port() {
+    let pod = patched(pod(&json!({"weft.dev/open-ports": "81/udp"})), &settings(Mode::Strict));
+    assert!(arguments(&pod, 0).ends_with("--strict --open=81/udp") && !arguments(&pod, 1).contains("--open"));
+    assert_eq!(pod["spec"]["containers"][0]["readinessProbe"]["httpGet"]["port"], PROBE_PORT);
+}
+
+#[test]
 fn a_token_lasts_for_a_day_only_if_nodes_can_revoke_it() {
     for (nodes_watch_pods, seconds) in [(true, 86_400), (false, 3_600)] {
         let pod = patched(pod(&Value::Null), &AgentSettings { nodes_watch_pods, ..settings(Mode::Strict) });

@@ -34,7 +34,7 @@ pub fn run(args: Inject, target: &Target, output: &mut Output) -> Result<(), Fai
     let invalid = |error: anyhow::Error| Failure::invalid(format!("{error:#}"));
     let settings = AgentSettings {
         image: args.image.unwrap_or_else(|| format!("weft:{}", weft_common::version())),
-        server: args.agent_server,
+        server: args.agent_server.join(","),
         ca_pem: target.tls.ca().map(input::certificates).transpose().map_err(invalid)?,
         mode: if args.permissive { Mode::Permissive } else { Mode::Strict },
         has_cni: args.cni,

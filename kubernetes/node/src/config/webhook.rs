@@ -23,7 +23,7 @@ pub struct WebhookConfig {
     /// The Secrets that are needed to pull that image.
     #[serde(deserialize_with = "list_or_commas")]
     pub agent_pull_secrets: Vec<String>,
-    /// The address at which agents reach the nodes.
+    /// The addresses at which agents reach the nodes.
     pub agent_server: String,
     /// The CA with which agents verify that address.
     pub agent_ca: PathBuf,

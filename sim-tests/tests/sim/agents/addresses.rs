@@ -89,7 +89,7 @@ impl Members {
             let port = ServedPort {
                 service: service.into(),
                 address: member(number),
-                is_loopback_forced: true,
+                names_address: true,
                 has_proxy_protocol: false,
                 check: Default::default(),
                 metadata: watch::channel(vec![(

@@ -139,7 +139,7 @@ impl Site {
         let port = ServedPort {
             service: SERVICE.into(),
             address: address(SERVER_PORT),
-            is_loopback_forced: true,
+            names_address: true,
             has_proxy_protocol: true,
             check: Default::default(),
             metadata: watch::channel(Vec::new()).1,

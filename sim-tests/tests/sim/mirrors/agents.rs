@@ -48,7 +48,7 @@ async fn start_agent(site: &Site) -> turmoil::Result<Arc<dyn Host>> {
     let port = ServedPort {
         service: SERVICE.into(),
         address: address(SERVER_PORT),
-        is_loopback_forced: true,
+        names_address: true,
         has_proxy_protocol: false,
         check: Default::default(),
         metadata: watch::channel(Vec::new()).1,

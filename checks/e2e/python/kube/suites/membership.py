@@ -133,6 +133,8 @@ def setup() -> None:
     release.store_client_certificate("bus", "ca", trusted=["ca"])
     release.install("weft", "bus", release.WITH_AGENTS | {"agents": {"enabled": True}})
     Path("admin.token").write_text(release.secret("bus", "weft-admin")["token"])
+    # Nobody has this role. It makes nodes proxy the ports named `http` and `grpc`, whose servers then show who calls.
+    admin("role set methods --allow call --method Get --service cart --service odd --service 'http:*'")
 
     run("kubectl label namespaces front back weft.dev/inject=true")
     pod = json.dumps(resource("v1", "Pod", "trial", spec=shop.pod("trial", ["true"])["spec"]))
@@ -163,7 +165,7 @@ def calls_follow_selectors_ports_and_service_accounts() -> None:
         assert exchange().startswith("blue-"), "a pod that leaves a Service keeps its connections"
     assert SECRET.encode() not in packets, "the network carried plaintext"
 
-    # A port's name selects its protocol.
+    # No role names a port with this name.
     apply(service("cart", selector={"app": "green"}, ports=[PORTS[0] | {"name": "site"}]), namespace="back")
     until(lambda: post("cart.back").endswith(f"{pod_of('client', 'front')[1]} nobody 200"), 10)
     until(lambda: "http:cart" not in admin("service list"), 10)
@@ -526,7 +528,7 @@ def a_new_pod_waits_while_weft_is_down() -> None:
     try:
         until(lambda: not get("pods -n bus --selector statefulset.kubernetes.io/pod-name")["items"], 180)
         run("""kubectl patch pod late -n back --type merge --patch '{"spec": {"schedulingGates": null}}'""")
-        until(lambda: "no node can resolve destinations" in attempt("kubectl logs late -n back -c weft-agent").stdout)
+        until(lambda: "cannot list the cluster's nodes" in attempt("kubectl logs late -n back -c weft-agent").stdout)
         time.sleep(8)
         assert "waiting" in get("pod late -n back")["status"]["containerStatuses"][0]["state"], "the application has started"
         assert post("outside.back").startswith("outside-")

@@ -75,7 +75,7 @@ pub(super) const RULES: &[Rule] = &[
     Rule {
         about: "closed ports",
         effect: "the new packet rules of these services' agents also refuse UDP on closed ports",
-        remedy: "list the ports that need UDP in --open or weft.dev/open-ports",
+        remedy: "list the ports that need UDP in --open or weft.dev/open-ports, as PORT/udp",
         find: Some(|state| select(state, |_, instances| instances.iter().any(has_agent))),
     },
     Rule {

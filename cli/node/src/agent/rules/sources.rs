@@ -11,15 +11,21 @@ use weft_agent::{FLIPPED_PORT_BIT, SourceRules};
 use weft_host::{BoxFuture, Connection};
 
 use super::MarkerSender;
+use super::updates::Marker;
 use crate::agent::capture::KEEPALIVE;
 
 impl MarkerSender {
     fn require_source_rules(&self) -> io::Result<()> {
-        if self.has_source_rules() { Ok(()) } else { Err(io::ErrorKind::Unsupported.into()) }
+        let are_confirmed = self.are_installed() && !self.is_dropped(Marker::Ignored);
+        if are_confirmed { Ok(()) } else { Err(io::ErrorKind::Unsupported.into()) }
     }
 }
 
 impl SourceRules for MarkerSender {
+    fn are_installed(&self) -> bool {
+        self.is_dropped(Marker::TranslatesSources)
+    }
+
     fn connect_as(&self, caller: IpAddr, server: SocketAddr) -> BoxFuture<'_, io::Result<(Connection, SocketAddr)>> {
         Box::pin(async move {
             if caller.is_ipv4() != server.is_ipv4() {

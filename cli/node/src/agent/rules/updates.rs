@@ -72,14 +72,13 @@ impl MarkerSender {
         self.send(marker, SocketAddr::new(ip.into(), self.port))
     }
 
-    pub(super) fn has_source_rules(&self) -> bool {
-        let is_dropped = |marker| self.send_locally(marker, Ipv4Addr::LOCALHOST).is_ok();
-        is_dropped(Marker::TranslatesSources) && !is_dropped(Marker::Ignored)
+    pub(super) fn is_dropped(&self, marker: Marker) -> bool {
+        self.send_locally(marker, Ipv4Addr::LOCALHOST).is_ok()
     }
 
     /// Returns whether the rules would redirect this process's own connections.
     pub(in crate::agent) fn has_wrong_user(&self) -> bool {
-        let is_dropped = |marker| self.send_locally(marker, Ipv4Addr::LOCALHOST).is_ok();
+        let is_dropped = |marker| self.is_dropped(marker);
         is_dropped(Marker::IsInstalledForAnyone) && !is_dropped(Marker::IsInstalled) && !is_dropped(Marker::Ignored)
     }
 
