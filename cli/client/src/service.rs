@@ -35,8 +35,11 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             let instances = client.services().describe(&name).await.map(|it| it.instances).unwrap_or_default();
             let has_lease = instances.iter().any(|instance| instance.address == address && instance.ttl_ms > 0);
             client.services().deregister(&name, &address).await?;
-            let caveat =
-                if has_lease { "; it has a lease, so it returns unless you stop its agent or its program" } else { "" };
+            let caveat = if has_lease {
+                "; its lease brings it back: stop it, or give it the metadata weft.draining"
+            } else {
+                ""
+            };
             let text = format_args!("deregistered {address} from {name}{caveat}");
             output.print_result(&json!({"deregistered": address}), text)
         }

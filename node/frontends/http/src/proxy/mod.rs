@@ -16,9 +16,9 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use futures::future::Either;
-use http::header::RETRY_AFTER;
+use http::header::{RETRY_AFTER, TRANSFER_ENCODING};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -98,7 +98,8 @@ impl Proxy {
         forwarding: &ForwardingCache,
     ) -> Result<Response, Problem> {
         let (mut head, mut body) = request.into_parts();
-        head::check_host(head.version, &head.headers)?;
+        let version = head.version;
+        head::check_host(version, &head.headers)?;
         let key = found.key.clone().map_err(|ambiguous| *ambiguous)?.map(|key| key.apply(&mut head.headers));
         let affinity = if found.has_affinity_cookie { self.assign_session(&found, &head, key) } else { None };
         let key = affinity.as_ref().map(|(key, _)| *key).or(key);
@@ -163,7 +164,17 @@ impl Proxy {
         let response = weft_mesh::start_response(work).await;
         let mut response = response.map_err(|failure| broken.lock().take().unwrap_or_else(|| to_problem(failure)))?;
         let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let codings = response.headers().get_all(TRANSFER_ENCODING).iter();
+        let codings: Vec<_> = codings.filter(|it| !it.as_bytes().eq_ignore_ascii_case(b"chunked")).cloned().collect();
         weft_mesh::strip_hop_by_hop(response.headers_mut(), switches);
+        for coding in codings {
+            // The body is still encoded, and only HTTP/1.1 can say so.
+            if version != Version::HTTP_11 {
+                let message = "the service's response has a transfer coding, which needs HTTP/1.1";
+                return Err(Problem::from_http_status(StatusCode::BAD_GATEWAY, message));
+            }
+            response.headers_mut().append(TRANSFER_ENCODING, coding);
+        }
         if let Some((_, cookie)) = affinity {
             session_cookie::set(response.headers_mut(), cookie);
         }

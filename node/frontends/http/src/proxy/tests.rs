@@ -96,6 +96,34 @@ async fn malformed_chunks_get_bad_request() {
     assert_eq!(status.escape_ascii().to_string(), "HTTP/1.1 400");
 }
 
+/// Returns what a client of this HTTP version reads if the instance sends `response` after its status line, and closes.
+async fn relayed(version: &str, response: &str) -> String {
+    let (net, _near, far) = pair::<Http1Pool>(2).await;
+    let mut incoming = net.take(80);
+    let mut client = connect(routes(&far));
+    let request = format!("POST / HTTP/{version}\r\nhost: shop.example\r\nconnection: close\r\n\r\n");
+    client.write_all(request.as_bytes()).await.expect("sent");
+    let mut instance = incoming.recv().await.expect("a connection");
+    let mut received = Vec::new();
+    while !received.ends_with(b"\r\n\r\n") {
+        received.push(instance.read_u8().await.expect("a request"));
+    }
+    instance.write_all(format!("HTTP/1.1 200 OK\r\n{response}").as_bytes()).await.expect("sent");
+    drop(instance);
+    let mut got = String::new();
+    client.read_to_string(&mut got).await.expect("text");
+    got
+}
+
+#[tokio::test]
+async fn a_response_keeps_its_transfer_coding() {
+    let response = "transfer-encoding: gzip, chunked\r\n\r\n4\r\ndata\r\n0\r\n\r\n";
+    let got = relayed("1.1", response).await;
+    assert!(got.contains("transfer-encoding: gzip, chunked\r\n") && got.ends_with("4\r\ndata\r\n0\r\n\r\n"), "{got:?}");
+    let got = relayed("1.0", response).await;
+    assert!(got.starts_with("HTTP/1.0 502 "), "{got:?}");
+}
+
 #[tokio::test]
 async fn truncated_response_is_forwarded_up_to_the_break() {
     for (response, begins, ends) in [
@@ -103,20 +131,7 @@ async fn truncated_response_is_forwarded_up_to_the_break() {
         ("transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n", "HTTP/1.1 200 ", "half\r\n"),
         ("transfer-encoding: chunked\r\n\r\n", "HTTP/1.1 502 ", ""),
     ] {
-        let (net, _near, far) = pair::<Http1Pool>(2).await;
-        let mut incoming = net.take(80);
-        let mut client = connect(routes(&far));
-        let request = b"POST / HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n";
-        client.write_all(request).await.expect("sent");
-        let mut instance = incoming.recv().await.expect("a connection");
-        let mut received = Vec::new();
-        while !received.ends_with(b"\r\n\r\n") {
-            received.push(instance.read_u8().await.expect("a request"));
-        }
-        instance.write_all(format!("HTTP/1.1 200 OK\r\n{response}").as_bytes()).await.expect("sent");
-        drop(instance);
-        let mut got = String::new();
-        client.read_to_string(&mut got).await.expect("text");
+        let got = relayed("1.1", response).await;
         assert!(got.starts_with(begins) && got.ends_with(ends), "{response:?}: {got:?}");
     }
 }
