@@ -253,6 +253,10 @@ impl Agent {
         if let Some(last) = last {
             state::restore(last, &control);
         }
+        // Its callers know the restored key, so its pod stays ready without a node.
+        if let Some(pod) = self.pod.as_ref().filter(|_| control.table.borrow().has_instances()) {
+            pod.status.send_modify(|status| (status.is_announced, status.has_served) = (true, true));
+        }
 
         let all = &tasks.all;
         all.spawn("nodes", nodes.clone().refresh_periodically());

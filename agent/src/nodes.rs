@@ -263,6 +263,9 @@ impl NodeDialer {
                 TunnelError::NodeFailed(reason) => TunnelError::NodeFailed(format!("{address}: {reason}")),
                 error => error,
             }),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                Err(TunnelError::NodeFailed(format!("nothing listens on {address}")))
+            }
             Err(error) => Err(TunnelError::NodeFailed(weft_sdk::explain(address, &error))),
         };
         match result {

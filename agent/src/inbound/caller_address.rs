@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use weft_host::{BoxFuture, Connection};
+use weft_host::{BoxFuture, Connection, Host};
 
 use crate::bypasses::{MeshAddress, MeshAddresses};
 
@@ -24,6 +24,17 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Members of a cluster call each other at the same port. Connection tracking can apply a closed connection's translation to the
 /// next one with the same addresses, which would then reach the wrong host.
 pub const FLIPPED_PORT_BIT: u16 = 0x8000;
+
+/// Returns the address from which a node's calls reach a server. A node on the server's own host must not make its callers local.
+pub(super) fn source_of(host: &dyn Host, node: SocketAddr) -> IpAddr {
+    let ip = node.ip().to_canonical();
+    match (host.source_ip(node).is_ok_and(|own| own.to_canonical() == ip), ip) {
+        (false, _) => ip,
+        // No host has these addresses. Sources: RFC 7600 and RFC 6666.
+        (true, IpAddr::V4(_)) => [192, 0, 0, 8].into(),
+        (true, IpAddr::V6(_)) => [0x100, 0, 0, 0, 0, 0, 0, 8].into(),
+    }
+}
 
 /// The packet rules that give a connection within this host another source address.
 pub trait SourceRules: Send + Sync {

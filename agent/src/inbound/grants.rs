@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use weft_host::{Connection, FairShare, FairShares, Host};
 use weft_tunnel::messages::{self, CallerIdentity, GrantRequest, GrantResponse, PeerHello, PeerVerdict, peer_hello};
 
+use super::caller_address::source_of;
 use super::callers::{Callers, Permission};
 use super::workload::WorkloadPort;
 use super::{CallerDialer, PeerTls, proxy_protocol};
@@ -263,7 +264,8 @@ impl Grants {
         dialled: Option<IpAddr>,
     ) -> io::Result<(Connection, Option<MeshAddress>)> {
         self.check_rules(port, node)?;
-        let source = self.as_caller.as_ref().map(|dialer| (dialer, caller.unwrap_or(node.ip())));
+        let source =
+            self.as_caller.as_ref().map(|dialer| (dialer, caller.unwrap_or_else(|| source_of(&*self.host, node))));
         timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, source, dialled)).await?
     }
 

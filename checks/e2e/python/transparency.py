@@ -401,6 +401,20 @@ def a_blocked_path_is_relayed(_):
         run("db", "nft delete table inet block")
 
 
+def closing_a_port_silences_its_direct_connections(_):
+    port = PORT + 500
+    with socket.create_server(("", port)) as server:
+        reader = f"exec 3< /dev/tcp/{ip('front')}/{port}; ! read -t 10 -u 3"
+        client = start("outside", "reader", f"bash -c '{reader}'")
+        server.settimeout(30)
+        with server.accept()[0] as direct:
+            site.install_rules("front", f"{FLAGS['front']} --serve tcp:member={port}")
+            outcome(lambda: direct.sendall(b"secret\n"))
+            status = client.wait(30)
+    site.install_rules("front", FLAGS["front"])
+    assert status == 0, "a client without an agent has read from a closed port"
+
+
 def bypasses_are_reported_in_both_directions(_):
     def reported():
         return {(it["inbound"], it["peer"].split()[0], it["port"]) for it in json.loads(admin("service bypasses --json"))}
@@ -509,6 +523,7 @@ CASES = [
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,
     a_served_port_refuses_udp,
+    closing_a_port_silences_its_direct_connections,
     a_served_port_is_closed_although_it_is_forwarded,
     an_agent_does_not_start_as_another_user,
     an_agent_reports_that_its_rules_are_gone,

@@ -13,7 +13,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{Service, State, claimed_addresses, is_draining, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_common::instance_metadata::{AGENT_DOMAIN, GRANTS_KEY};
+use weft_cluster_routing::route::accepts_grants;
 use weft_proto::internal::v1::table_endpoint;
 use weft_proto::internal::v1::{
     AgentInstance, InstanceRecord, NetworkRule, PortRule, ServiceRecord, TableEndpoint, TableService, TableSigners,
@@ -22,14 +22,6 @@ use weft_proto::v1::{Balance, Permission, Policy};
 
 use crate::keys;
 use crate::sections::{Section, Sections, entry};
-
-/// Returns whether an instance's agent accepts grants, and therefore direct connections.
-pub fn accepts_grants(instance: &InstanceRecord) -> bool {
-    instance.service.starts_with(names::TCP)
-        && instance.tls
-        && instance.tls_name.ends_with(AGENT_DOMAIN)
-        && instance.metadata.contains_key(GRANTS_KEY)
-}
 
 /// Returns whether a caller may serve an instance, and so learn who can call it.
 pub fn is_server(view: &ClusterView, caller: &Caller, instance: &AgentInstance) -> bool {

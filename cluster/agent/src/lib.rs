@@ -13,7 +13,7 @@ mod table;
 mod tests;
 
 pub use admission::{Refusal, Visitor};
-pub use directory::{Directory, NetworkCheck, PodClass, Subscriber, accepts_grants, is_server, pod_hash};
+pub use directory::{Directory, NetworkCheck, PodClass, Subscriber, is_server, pod_hash};
 pub use route::{Choice, Load, NodeLink, Route, Target};
 pub use sections::Sections;
 pub use table::{Table, TableFeed, is_behind, version_of};

@@ -58,6 +58,11 @@ impl Table {
         self.get(keys::IDENTITY)
     }
 
+    /// Returns whether a node has known the agent as an instance's.
+    pub fn has_instances(&self) -> bool {
+        self.bytes(keys::SIGNERS).is_some()
+    }
+
     fn apply(&mut self, change: TableChange) {
         for key in &change.removed {
             self.entries.remove(key.as_str());

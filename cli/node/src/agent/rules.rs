@@ -90,6 +90,8 @@ enum Step {
     Port(Protocol, u16),
     /// The first packet of a TCP connection, or any other.
     Opens(bool),
+    /// A TCP packet from this port, other than a reset.
+    Reply(u16),
     /// The first packet of a UDP flow.
     NewFlow,
     Translated,
@@ -158,6 +160,7 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
         chains.push(filter("inbound", Hook::Input, 0, pod_rules(args)));
     } else if !args.permissive && !args.serve_pod {
         chains.push(filter("inbound", Hook::Input, 0, inbound_rules(args)));
+        chains.push(filter("replies", Hook::Output, 0, reply_rules(args)));
         chains.push(filter("published", Hook::Forward, 0, published_rules(args)));
     }
     chains
@@ -266,6 +269,13 @@ fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
         rules.extend(returns(DHCP_CLIENT_PORTS.map(|port| Step::Port(Protocol::Udp, port))));
         rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::NewFlow, Step::Reject]]);
     }
+    rules
+}
+
+/// A server must send nothing more on the direct connections that were open before its port was closed.
+fn reply_rules(args: &Agent) -> Vec<Vec<Step>> {
+    let mut rules = returns([Step::ToLoopback, Step::Translated]);
+    rules.extend(closed_ports(args).into_iter().map(|port| vec![Step::Reply(port), Step::Reset]));
     rules
 }
 

@@ -20,6 +20,7 @@ use weft_common::Backoff;
 use weft_proto::internal::v1::{InstanceFlip, InstanceRecord};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::route::accepts_grants;
 use holders::Holders;
 pub use holders::{HOLDERS_MAX, Holder};
 use leases::Leases;
@@ -38,6 +39,10 @@ const WRITE_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The minimum time between the starts of two checks of an instance, however many calls fail.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
+/// How long a silent agent's TCP instance outlasts its lease. Its callers may still reach it, and would otherwise leave the mesh.
+const SILENCE_MAX: Duration = Duration::from_secs(3_600);
+/// The extension of such a lease. It covers a few checks, after which an agent that responds again has renewed it.
+const SILENCE_STEP: Duration = Duration::from_secs(10);
 
 /// Why a health check failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,6 +148,8 @@ struct Watched {
     unproven: Option<u32>,
     stage: Stage,
     began: Option<Instant>,
+    /// The time by which its lease has been extended since its last renewal.
+    overdue: Duration,
     /// Whether its lease has expired.
     ended: bool,
 }
@@ -200,7 +207,8 @@ impl Home {
     /// Renews a lease. Returns false if the instance is unknown or its lease has expired.
     pub fn renew(&mut self, now: Instant, id: InstanceId) -> bool {
         self.leases.observe(now);
-        let Some(watched) = self.watched.get(&id).filter(|watched| !watched.ended) else { return false };
+        let Some(watched) = self.watched.get_mut(&id).filter(|watched| !watched.ended) else { return false };
+        watched.overdue = Duration::ZERO;
         self.leases.grant(now, id, watched.record.ttl_ms);
         true
     }
@@ -271,6 +279,7 @@ impl Home {
             unproven: (!record.healthy && !record.is_busy).then_some(0),
             stage: Stage::Due(now),
             began: None,
+            overdue: Duration::ZERO,
             ended: false,
             record,
         };
@@ -361,7 +370,11 @@ impl Home {
 
     fn end_leases(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         while let Some(id) = self.leases.pop(now) {
-            if let Some(watched) = self.watched.get_mut(&id) {
+            let Some(watched) = self.watched.get_mut(&id) else { continue };
+            if !watched.ended && watched.is_busy && accepts_grants(&watched.record) && watched.overdue < SILENCE_MAX {
+                watched.overdue += SILENCE_STEP;
+                self.leases.grant_for(now, id, SILENCE_STEP);
+            } else {
                 watched.ended = true;
                 self.expired.insert(id);
             }

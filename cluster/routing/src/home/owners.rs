@@ -1,4 +1,5 @@
-//! Ties an instance without a lease to the identity that registered it. A lease needs no owner, because its renewals are authorized.
+//! Ties an instance without a lease to the identity that registered it. A lease needs no owner, because its renewals are authorized,
+//! unless its instance can outlast it by being silent.
 
 use std::sync::Arc;
 
@@ -10,10 +11,12 @@ use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{InstanceOwner, InstanceRecord};
 use weft_proto::v1::Permission;
 
+use crate::route::accepts_grants;
+
 /// Returns the owner to store with a registration. The instances of nodes and cluster administrators have none, so that replacing an
 /// administrator's token stops no service.
 pub fn owner_of(view: &ClusterView, caller: &Caller, instance: &InstanceRecord) -> Option<InstanceOwner> {
-    if instance.ttl_ms > 0
+    if (instance.ttl_ms > 0 && !accepts_grants(instance))
         || !view.registry.supports(Feature::InstanceOwners)
         || access::permits(view, caller, Permission::Admin, Resource::Cluster)
     {
@@ -29,7 +32,8 @@ pub fn owner_of(view: &ClusterView, caller: &Caller, instance: &InstanceRecord) 
 
 /// Returns why an instance must be removed, if its owner could not register it again. A credential's expiry is no reason.
 pub fn revocation(view: &ClusterView, instance: &InstanceRecord) -> Option<String> {
-    let InstanceOwner { principal, groups, token } = instance.owner.as_deref()?;
+    let InstanceOwner { principal, groups, token } =
+        instance.owner.as_deref().filter(|_| instance.ttl_ms == 0 || instance.is_busy)?;
     // A rotation replaces a token, but not its identity.
     if view.registry.is_revoked(token) && !view.registry.tokens().any(|other| other.principal == *principal) {
         return Some(format!("the token {token} of {principal} was revoked, and it has no other"));

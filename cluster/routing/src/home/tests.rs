@@ -288,3 +288,24 @@ fn an_instance_is_busy_while_its_checks_only_go_unanswered() {
         assert_eq!(states, expected, "{results}");
     }
 }
+
+#[test]
+fn a_silent_agent_outlasts_its_lease_for_an_hour() {
+    for (service, is_unanswered, seconds) in [("tcp:db", true, 3_603), ("tcp:db", false, 3), ("http:web", true, 3)] {
+        let mut bench = Bench::new(1);
+        bench.put(InstanceRecord {
+            service: service.into(),
+            tls: true,
+            tls_name: format!("db{}", weft_common::instance_metadata::AGENT_DOMAIN),
+            metadata: [(weft_common::instance_metadata::GRANTS_KEY.into(), "true".into())].into(),
+            ttl_ms: 3_000,
+            check: Some(HealthCheck { interval_ms: 7_200_000, unhealthy_after: 1, ..Default::default() }),
+            ..record(1)
+        });
+        let result = Err(CheckFailure { reason: String::new(), is_unanswered });
+        bench.input(Input::Checked { id: InstanceId(1), number: 1, result });
+        let effects = (0..100_000).map(|_| bench.next()).find(|effects| !effects.is_empty());
+        assert_eq!(effects, Some(vec![Effect::Remove(InstanceId(1), Millis(5))]));
+        assert_eq!(bench.after_ms() / 1_000, seconds, "{service}");
+    }
+}

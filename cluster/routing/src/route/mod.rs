@@ -26,6 +26,7 @@ use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::registry::{Service, is_draining, names};
 use weft_cluster_registry::view::ClusterView;
+use weft_common::instance_metadata::{AGENT_DOMAIN, GRANTS_KEY};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -66,7 +67,7 @@ pub fn service<'a>(view: &'a ClusterView, namespace: &str, grpc_service: &str) -
 pub fn unknown_alias(kind: &str, namespace: &str, address: &str) -> Error {
     let namespace = names::shown(names::namespace_or_default(namespace));
     let address = names::shown(address);
-    let remedy = "add it with `weft service configure --alias`";
+    let remedy = "add it with `weft service configure --alias`, or serve a port with several protocols as tcp:NAME";
     error(ErrorCode::UnknownService, format!("no {kind} for namespace {namespace} has the alias {address}: {remedy}"))
 }
 
@@ -91,10 +92,18 @@ pub fn can_reach(view: &ClusterView, instance: &InstanceRecord) -> bool {
 /// Returns whether each node calls an instance itself, because its home node is down and no majority can choose another. Without
 /// TLS, that could expose its calls on another network path.
 pub fn is_orphan(view: &ClusterView, instance: &InstanceRecord) -> bool {
-    view.health.is_isolated
-        && instance.tls
-        && !instance.service.starts_with(names::THRIFT)
+    instance.tls
         && !view.usable(NodeId(instance.home))
+        && !instance.service.starts_with(names::THRIFT)
+        && (view.health.is_isolated || !view.has_majority())
+}
+
+/// Returns whether an instance's agent accepts grants, and therefore direct connections.
+pub fn accepts_grants(instance: &InstanceRecord) -> bool {
+    instance.service.starts_with(names::TCP)
+        && instance.tls
+        && instance.tls_name.ends_with(AGENT_DOMAIN)
+        && instance.metadata.contains_key(GRANTS_KEY)
 }
 
 /// Returns whether an instance is healthy and not draining.

@@ -127,7 +127,7 @@ impl<'a> ServiceOffer<'a> {
             let suggested = name_with(port, &suggested_prefix);
             let is_proxied = !registry.supports(Feature::UndeclaredPorts)
                 || (has_settings && !is_numbered(&suggested))
-                || registry.needs_requests(namespace, &suggested)
+                || registry.needs_requests(namespace, &suggested, registered.tcp_name_of(port))
                 || is_proxied_elsewhere(text(&port.name))
                 || registry.service(namespace, &suggested).is_some_and(|service| service.relies_on_requests());
             if is_proxied && !is_sticky { suggested_prefix(port) } else { names::TCP }

@@ -26,13 +26,19 @@ impl<'a> PortNames<'a> {
         all
     }
 
+    /// Returns the TCP service that a port is now.
+    pub(super) fn tcp_name_of(&self, port: &ServicePort) -> Option<&'a str> {
+        let is_port =
+            |(name, holder): &(&&str, &Option<i32>)| name.starts_with(names::TCP) && **holder == Some(port.port);
+        self.0.iter().find(is_port).map(|(name, _)| *name)
+    }
+
     /// Returns the name of a port, whose protocol has `prefix`. `is_alone` is true if no other port could get the same short name.
     pub(super) fn choose(&self, prefix: &str, service: &str, port: &ServicePort, is_alone: bool) -> String {
         let short = format!("{prefix}{service}");
         let numbered = format!("{short}.{}", port.port);
-        // The order of the ports never decides.
-        let is_main =
-            is_alone || text(&port.name) == if prefix.is_empty() { "grpc" } else { prefix.trim_end_matches(':') };
+        // The order of the ports never decides. Nor does a TCP port's name, because a Service that is created again has no history.
+        let is_main = is_alone || matches!((prefix, text(&port.name)), ("", "grpc") | (names::HTTP, "http"));
         let has_short_name = match self.0.get(short.as_str()) {
             _ if self.0.contains_key(numbered.as_str()) => false,
             Some(Some(holder)) => *holder == port.port,
@@ -48,4 +54,16 @@ impl<'a> PortNames<'a> {
 /// The name of a Kubernetes Service has no dot.
 pub(super) fn is_numbered(name: &str) -> bool {
     name.contains('.')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_tcp_port_among_several_gets_the_short_name_of_a_new_service() {
+        let port = ServicePort { name: Some("tcp".into()), port: 9100, ..ServicePort::default() };
+        let chosen = [true, false].map(|is_alone| PortNames::default().choose(names::TCP, "store", &port, is_alone));
+        assert_eq!(chosen, ["tcp:store", "tcp:store.9100"]);
+    }
 }

@@ -14,6 +14,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use weft_cluster_registry::registry::limits::CHECK_TIMEOUT_MS_DEFAULT;
 use weft_cluster_registry::registry::names::{self, HTTP, THRIFT};
+use weft_cluster_routing::route::accepts_grants;
 use weft_host::Io;
 use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint};
 use weft_proto::internal::v1::InstanceRecord;
@@ -31,7 +32,7 @@ const PREFACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Why a health check failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CheckError {
-    /// The instance accepted the connection or is a ready pod, but did not respond in time.
+    /// The instance accepted the connection, is a ready pod or takes direct connections, but did not respond in time.
     Unanswered(String),
     /// An HTTP server returned a status with which frameworks reject an unknown `Host`.
     HostRejected(String),
@@ -125,7 +126,8 @@ async fn check_connection(
     let handshakes = match timeout_at(deadline, connecting).await {
         Ok(connected) => connected?,
         // Kubernetes removes a pod that is lost, so the agent of one that it lists is probably just short of CPU time.
-        Err(_) if record.pod_port != 0 => return Err(CheckError::Unanswered(timed_out())),
+        // Callers that connect directly may still reach a host that nodes cannot.
+        Err(_) if record.pod_port != 0 || accepts_grants(record) => return Err(CheckError::Unanswered(timed_out())),
         Err(_) => return Err(timed_out().into()),
     };
     let exchanged = async { exchange(handshakes.await?, record, host).await };

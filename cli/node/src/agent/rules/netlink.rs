@@ -64,6 +64,7 @@ const PORT_SPECIFIED: i32 = 2;
 const SET_IS_DYNAMIC_WITH_TIMEOUT: i32 = 0x30;
 const SET_UPDATE: i32 = 1;
 const SYN: u8 = 0x02;
+const RST: u8 = 0x04;
 const SYN_AND_ACK: u8 = 0x12;
 const LOOPBACK: &[u8; 16] = b"lo\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
@@ -145,6 +146,14 @@ fn expressions(step: Step) -> Vec<Vec<u8>> {
             payload(REGISTER, TRANSPORT_HEADER, 13, 1),
             mask(&[SYN_AND_ACK]),
             compare(if opens { EQUAL } else { NOT_EQUAL }, &[SYN]),
+        ],
+        Step::Reply(port) => vec![
+            is(Protocol::Tcp),
+            payload(REGISTER, TRANSPORT_HEADER, 0, 2),
+            compare(EQUAL, &port.to_be_bytes()),
+            payload(REGISTER, TRANSPORT_HEADER, 13, 1),
+            mask(&[RST]),
+            compare(EQUAL, &[0]),
         ],
         Step::NewFlow => vec![is(Protocol::Udp), has_connection_flag(CT_STATE, STATE_NEW)],
         Step::Translated => vec![has_connection_flag(CT_STATUS, STATUS_DNAT)],

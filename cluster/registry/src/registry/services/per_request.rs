@@ -12,8 +12,9 @@ use crate::access::{Resource, allows};
 const LISTED_MAX: usize = 10;
 
 impl State {
-    /// Returns whether a setting, a route, a handler or a role with methods names an HTTP or gRPC service.
-    pub fn needs_requests(&self, namespace: &str, name: &str) -> bool {
+    /// Returns whether a setting, a route, a handler or a role with methods names an HTTP or gRPC service. `as_tcp` is the port's name
+    /// otherwise. A role does not take the port from the roles of that service.
+    pub fn needs_requests(&self, namespace: &str, name: &str, as_tcp: Option<&str>) -> bool {
         let is_configured = |service: &Service| {
             let record = service.record();
             let default_route =
@@ -24,13 +25,16 @@ impl State {
                 || record.declaration.iter().any(|declaration| !declaration.settings.is_empty())
                 || service.http_routes().iter().any(|route| *route != default_route)
         };
-        let limits_methods = |role: &Role| {
-            !role.methods.is_empty() && allows(role, Permission::Call, Resource::Service(namespace, name))
+        let calls = |role: &Role, name| allows(role, Permission::Call, Resource::Service(namespace, name));
+        let limits_methods = |role: &Role| !role.methods.is_empty() && calls(role, name);
+        let has_own_callers = |tcp| {
+            self.service(namespace, tcp).is_some_and(Service::is_closed)
+                && self.roles().any(|role| calls(role, tcp) && !calls(role, name))
         };
         let mut topics = self.groups_handled_by(name).filter_map(|group| self.topic_by_id(TopicId(group.topic)));
         self.service(namespace, name).is_some_and(is_configured)
             || topics.any(|topic| topic.namespace == namespace)
-            || self.roles().any(limits_methods)
+            || (self.roles().any(limits_methods) && !as_tcp.is_some_and(has_own_callers))
     }
 
     /// Fails if relaying a port's bytes would change more than its users have chosen.
@@ -42,7 +46,7 @@ impl State {
             let record = service.record();
             service.relies_on_requests()
                 && names::pod_port_of(&record.name).is_none()
-                && !self.needs_requests(&record.namespace, &record.name)
+                && !self.needs_requests(&record.namespace, &record.name, None)
         };
         let describe = |service: &Service| format!("{}/{}", service.record().namespace, service.record().name);
         let ports = Vec::from_iter(self.services_all().filter(is_undecided).map(describe));
@@ -61,8 +65,11 @@ impl State {
 impl Service {
     /// Returns whether it is an undeclared port that would lose its balancing, its callers or a trustworthy `weft-principal` as TCP.
     pub fn relies_on_requests(&self) -> bool {
-        let record = self.record();
-        let is_closed = record.declaration.as_ref().is_some_and(|declaration| !declaration.is_permissive);
-        self.is_implicit() && (names::is_grpc(&record.name) || (is_closed && record.name.starts_with(names::HTTP)))
+        let name = &self.record().name;
+        self.is_implicit() && (names::is_grpc(name) || (self.is_closed() && name.starts_with(names::HTTP)))
+    }
+
+    fn is_closed(&self) -> bool {
+        self.record().declaration.as_ref().is_some_and(|declaration| !declaration.is_permissive)
     }
 }

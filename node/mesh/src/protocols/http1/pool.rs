@@ -8,10 +8,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
-use weft_cluster_agent::accepts_grants;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::names;
+use weft_cluster_routing::route::accepts_grants;
 
 use http::{HeaderMap, Response};
 use tokio::time::Instant;

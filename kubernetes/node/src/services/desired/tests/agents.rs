@@ -349,6 +349,31 @@ fn a_port_is_proxied_only_if_something_names_its_service() {
 }
 
 #[test]
+fn a_role_with_methods_locks_out_no_caller_of_a_closed_tcp_port() {
+    use weft_proto::v1::{Permission, Role};
+    let role = |name: &str, service: &str| Role {
+        name: name.into(),
+        allows: vec![Permission::Call.into()],
+        namespaces: vec!["shop".into()],
+        services: vec![service.into()],
+        ..Role::default()
+    };
+    for (called, is_strict, expected) in
+        [("tcp:cart", true, "tcp:cart"), ("tcp:cart", false, "http:cart"), ("*", true, "http:cart")]
+    {
+        let mut shop = Shop::new();
+        shop.at_level_7(|state| state.roles.push(role("caller", called)));
+        shop.services = vec![service("cart", json!({}), json!([{"name": "web", "appProtocol": "http", "port": 81}]))];
+        shop.start_announced(1, is_strict);
+        shop.select(&[(1, READY)]);
+        let reader = Role { methods: vec!["GET /items".into()], ..role("reader", "http:cart") };
+        shop.at_level_7(|state| state.roles.push(reader));
+        shop.select(&[(1, READY)]);
+        assert_eq!(shop.name_at("cart:81"), expected, "{called} {is_strict}");
+    }
+}
+
+#[test]
 fn an_upgrade_changes_only_open_http_ports_by_itself() {
     for (protocol, is_strict, expected) in
         [("http", false, "tcp:cart"), ("http", true, "http:cart"), ("grpc", false, "cart")]
