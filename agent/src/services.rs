@@ -165,6 +165,10 @@ impl ServiceDialer {
             },
             Decision::Tunnel => None,
         };
-        self.nodes.open(request, failure).await.map(MeshConnection::Tunnel)
+        let accepts_isolated = Some(self.control.table.borrow().version());
+        self.nodes
+            .open(&TunnelRequest { accepts_isolated, ..request.clone() }, failure)
+            .await
+            .map(MeshConnection::Tunnel)
     }
 }

@@ -28,12 +28,12 @@ pub const FLIPPED_PORT_BIT: u16 = 0x8000;
 /// Returns the address from which a node's calls reach a server. A node on the server's own host must not make its callers local.
 pub(super) fn source_of(host: &dyn Host, node: SocketAddr) -> IpAddr {
     let ip = node.ip().to_canonical();
-    match (host.source_ip(node).is_ok_and(|own| own.to_canonical() == ip), ip) {
-        (false, _) => ip,
-        // No host has these addresses. Sources: RFC 7600 and RFC 6666.
-        (true, IpAddr::V4(_)) => [192, 0, 0, 8].into(),
-        (true, IpAddr::V6(_)) => [0x100, 0, 0, 0, 0, 0, 0, 8].into(),
-    }
+    if host.source_ip(node).is_ok_and(|own| own.to_canonical() == ip) { nobody_like(ip) } else { ip }
+}
+
+/// Returns an address of the same family that no host has. Sources: RFC 7600 and RFC 6666.
+pub(super) fn nobody_like(ip: IpAddr) -> IpAddr {
+    if ip.is_ipv4() { [192, 0, 0, 8].into() } else { [0x100, 0, 0, 0, 0, 0, 0, 8].into() }
 }
 
 /// The packet rules that give a connection within this host another source address.

@@ -13,7 +13,7 @@ use weft_host::{Connection, Host};
 use weft_tunnel::messages::AgentInstance;
 
 use super::CallerDialer;
-use super::caller_address::CONNECT_TIMEOUT;
+use super::caller_address::{CONNECT_TIMEOUT, nobody_like};
 use super::listeners::Listeners;
 use crate::bypasses::MeshAddress;
 use crate::{Offer, ServedPort};
@@ -158,6 +158,15 @@ impl WorkloadPort {
         if self.names_address || is_local(node.ip()) {
             return Ok((self.connect(host, node).await?, None));
         }
+        // A node that relays the connection may see its caller at an address of the other family.
+        let (caller, dialled) = match (caller, dialled) {
+            (Some((dialer, ip)), Some(to)) if ip.to_canonical().is_ipv4() != to.is_ipv4() => {
+                let nobody = nobody_like(to);
+                let has_route = host.source_ip((nobody, 1).into()).is_ok();
+                if has_route { (Some((dialer, nobody)), dialled) } else { (caller, None) }
+            }
+            same => same,
+        };
         let dialled = dialled.map(|ip| SocketAddr::new(ip, self.loopback.port()));
         let connect = || async {
             if let Some(dialled) = dialled

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_auth::AgentIdentity;
+use weft_cluster_agent::{is_behind, version_of};
 use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::NodeId;
@@ -24,7 +25,7 @@ use weft_mesh::{CallProxy, Http1Pool, TcpCaller, TcpConnection, TcpPath};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_tunnel::{AGENT_RELAY, KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
 
-use super::agent_feed::AgentFeed;
+use super::agent_feed::{AgentFeed, is_current};
 use super::destinations::{self, TunnelDestination};
 use super::instance_addresses::AddressVerifier;
 use super::local::Ports;
@@ -217,6 +218,13 @@ impl TunnelBackend for MeshTunnels {
             let namespace = names::namespace_or_default(&request.namespace);
             names::check("namespace", namespace)
                 .map_err(|reason| error(ErrorCode::InvalidArgument, reason.to_string()))?;
+            let view = self.calls.view().clone();
+            // It may lack a revocation that the agent has applied.
+            if !is_current(&view)
+                && request.accepts_isolated.is_some_and(|it| is_behind(version_of(&view.registry), it))
+            {
+                return Err(error(ErrorCode::NotReady, "this node has not caught up with its cluster").into());
+            }
             let agent = AgentIdentity { caller, namespace: namespace.into() };
             match request.destination.split_once('/').unwrap_or((&request.destination, "")) {
                 (KAFKA_API, "") => Ok(self.kafka_target(agent, request.broker_address.clone())),

@@ -8,15 +8,14 @@ use weft_cluster_base::caller::{Caller, Claims, Credential};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
+use weft_common::instance_metadata::AGENT_DOMAIN;
 use weft_proto::internal::v1::{InstanceOwner, InstanceRecord};
 use weft_proto::v1::Permission;
-
-use crate::route::accepts_grants;
 
 /// Returns the owner to store with a registration. The instances of nodes and cluster administrators have none, so that replacing an
 /// administrator's token stops no service.
 pub fn owner_of(view: &ClusterView, caller: &Caller, instance: &InstanceRecord) -> Option<InstanceOwner> {
-    if (instance.ttl_ms > 0 && !accepts_grants(instance))
+    if (instance.ttl_ms > 0 && !instance.tls_name.ends_with(AGENT_DOMAIN))
         || !view.registry.supports(Feature::InstanceOwners)
         || access::permits(view, caller, Permission::Admin, Resource::Cluster)
     {
@@ -33,7 +32,7 @@ pub fn owner_of(view: &ClusterView, caller: &Caller, instance: &InstanceRecord) 
 /// Returns why an instance must be removed, if its owner could not register it again. A credential's expiry is no reason.
 pub fn revocation(view: &ClusterView, instance: &InstanceRecord) -> Option<String> {
     let InstanceOwner { principal, groups, token } =
-        instance.owner.as_deref().filter(|_| instance.ttl_ms == 0 || instance.is_busy)?;
+        instance.owner.as_deref().filter(|_| instance.ttl_ms == 0 || !instance.healthy)?;
     // A rotation replaces a token, but not its identity.
     if view.registry.is_revoked(token) && !view.registry.tokens().any(|other| other.principal == *principal) {
         return Some(format!("the token {token} of {principal} was revoked, and it has no other"));

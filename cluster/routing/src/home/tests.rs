@@ -270,7 +270,7 @@ fn an_instance_is_busy_while_its_checks_only_go_unanswered() {
         bench.put(stored.clone());
         let mut states = String::new();
         for (number, result) in (1..).zip(results.chars()) {
-            let failure = CheckFailure { reason: String::new(), is_unanswered: result == 'u' };
+            let failure = CheckFailure { reason: String::new(), is_unanswered: result == 'u', is_silent: false };
             let result = if result == 'p' { Ok(()) } else { Err(failure) };
             if let [Effect::Write(flips)] = &bench.input(Input::Checked { id: InstanceId(1), number, result })[..] {
                 stored = InstanceRecord { healthy: flips[0].healthy, is_busy: flips[0].is_busy, ..stored };
@@ -291,21 +291,14 @@ fn an_instance_is_busy_while_its_checks_only_go_unanswered() {
 
 #[test]
 fn a_silent_agent_outlasts_its_lease_for_an_hour() {
-    for (service, is_unanswered, seconds) in [("tcp:db", true, 3_603), ("tcp:db", false, 3), ("http:web", true, 3)] {
+    for (is_silent, seconds) in [(true, 3_603), (false, 3)] {
         let mut bench = Bench::new(1);
-        bench.put(InstanceRecord {
-            service: service.into(),
-            tls: true,
-            tls_name: format!("db{}", weft_common::instance_metadata::AGENT_DOMAIN),
-            metadata: [(weft_common::instance_metadata::GRANTS_KEY.into(), "true".into())].into(),
-            ttl_ms: 3_000,
-            check: Some(HealthCheck { interval_ms: 7_200_000, unhealthy_after: 1, ..Default::default() }),
-            ..record(1)
-        });
-        let result = Err(CheckFailure { reason: String::new(), is_unanswered });
+        let check = HealthCheck { interval_ms: 7_200_000, unhealthy_after: 1, ..Default::default() };
+        bench.put(InstanceRecord { ttl_ms: 3_000, check: Some(check), ..record(1) });
+        let result = Err(CheckFailure { reason: String::new(), is_unanswered: true, is_silent });
         bench.input(Input::Checked { id: InstanceId(1), number: 1, result });
         let effects = (0..100_000).map(|_| bench.next()).find(|effects| !effects.is_empty());
         assert_eq!(effects, Some(vec![Effect::Remove(InstanceId(1), Millis(5))]));
-        assert_eq!(bench.after_ms() / 1_000, seconds, "{service}");
+        assert_eq!(bench.after_ms() / 1_000, seconds);
     }
 }

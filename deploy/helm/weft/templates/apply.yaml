@@ -12,6 +12,15 @@
 {{- $role := dict "name" (print "workloads-" .) "allows" (list "call") "namespaces" (list .) "granted_to" (list (print "group:system:serviceaccounts:" .)) }}
 {{- $_ := set $objects "roles" (append (default list $objects.roles) $role) }}
 {{- end }}
+{{- /* Only pruning deletes the role of a namespace that has left the list. As a trial role, it permits nothing. */}}
+{{- $previous := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-apply" (include "weft.fullname" .)) }}
+{{- range (dig "data" "values.json" "{}" $previous | fromJson).roles }}
+{{- $namespace := trimPrefix "workloads-" .name }}
+{{- $isListed := contains (printf "\"name\":%q" .name) (toJson $objects.roles) }}
+{{- if and (not (or $isListed .trial $apply.prune)) (deepEqual (toJson .granted_to) (toJson (list (print "group:system:serviceaccounts:" $namespace)))) (ne .name $namespace) }}
+{{- $_ := set $objects "roles" (append (default list $objects.roles) (set . "trial" true)) }}
+{{- end }}
+{{- end }}
 {{- if or $objects $apply.files }}
 {{- $name := printf "%s-apply" (include "weft.fullname" .) }}
 {{- $waitSeconds := int (default 240 $apply.waitSeconds) }}

@@ -133,7 +133,15 @@ impl<'a> ServiceOffer<'a> {
             if is_proxied && !is_sticky { suggested_prefix(port) } else { names::TCP }
         };
         for port in &unnamed {
-            let chosen = name_with(port, &prefix_of);
+            let mut chosen = name_with(port, &prefix_of);
+            // Unlike the short name, this one does not depend on the Service's history.
+            let numbered = format!("{}{name}.{}", names::TCP, port.port);
+            if chosen.starts_with(names::TCP)
+                && !is_numbered(&chosen)
+                && registry.prefers_name(namespace, &numbered, &chosen)
+            {
+                chosen = numbered;
+            }
             offers.push(ServiceOffer { implicit_port: Some(port.port), ..offer(vec![chosen], port) });
         }
 

@@ -14,7 +14,6 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use weft_cluster_registry::registry::limits::CHECK_TIMEOUT_MS_DEFAULT;
 use weft_cluster_registry::registry::names::{self, HTTP, THRIFT};
-use weft_cluster_routing::route::accepts_grants;
 use weft_host::Io;
 use weft_net::endpoint::{AppProtocol, Dialer, InstanceEndpoint};
 use weft_proto::internal::v1::InstanceRecord;
@@ -32,8 +31,10 @@ const PREFACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Why a health check failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CheckError {
-    /// The instance accepted the connection, is a ready pod or takes direct connections, but did not respond in time.
+    /// The instance accepted the connection or is a ready pod, but did not respond in time.
     Unanswered(String),
+    /// The host of an agent did not respond at all.
+    Silent(String),
     /// An HTTP server returned a status with which frameworks reject an unknown `Host`.
     HostRejected(String),
     Failed(String),
@@ -47,7 +48,10 @@ impl From<String> for CheckError {
 
 impl CheckError {
     pub(super) fn into_reason(self) -> String {
-        let (CheckError::Unanswered(reason) | CheckError::HostRejected(reason) | CheckError::Failed(reason)) = self;
+        let (CheckError::Unanswered(reason)
+        | CheckError::Silent(reason)
+        | CheckError::HostRejected(reason)
+        | CheckError::Failed(reason)) = self;
         reason
     }
 }
@@ -126,8 +130,8 @@ async fn check_connection(
     let handshakes = match timeout_at(deadline, connecting).await {
         Ok(connected) => connected?,
         // Kubernetes removes a pod that is lost, so the agent of one that it lists is probably just short of CPU time.
-        // Callers that connect directly may still reach a host that nodes cannot.
-        Err(_) if record.pod_port != 0 || accepts_grants(record) => return Err(CheckError::Unanswered(timed_out())),
+        Err(_) if record.pod_port != 0 => return Err(CheckError::Unanswered(timed_out())),
+        Err(_) if InstanceEndpoint::of(record).is_agent() => return Err(CheckError::Silent(timed_out())),
         Err(_) => return Err(timed_out().into()),
     };
     let exchanged = async { exchange(handshakes.await?, record, host).await };

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use parking_lot::Mutex;
 use weft_cluster_registry::registry::State;
 use weft_cluster_routing::home::CheckFailure;
+use weft_cluster_routing::route::accepts_grants;
 use weft_net::endpoint::Dialer;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 
@@ -37,7 +38,12 @@ impl HealthChecker {
     ) -> Result<(), CheckFailure> {
         let attempt = |host: String| async move { check(dialer, record, &host).await };
         self.with_any_host(registry, record, new_routes, attempt).await.map_err(|error| CheckFailure {
-            is_unanswered: matches!(error, CheckError::Unanswered(_)),
+            // Callers that connect directly may still reach a host that nodes cannot.
+            is_unanswered: match error {
+                CheckError::Silent(_) => accepts_grants(record),
+                _ => matches!(error, CheckError::Unanswered(_)),
+            },
+            is_silent: matches!(error, CheckError::Silent(_)),
             reason: error.into_reason(),
         })
     }

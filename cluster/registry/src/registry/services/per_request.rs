@@ -37,6 +37,13 @@ impl State {
             || (self.roles().any(limits_methods) && !as_tcp.is_some_and(has_own_callers))
     }
 
+    /// Returns whether a role needs the name `wanted` for a service, and neither a role nor a setting needs the name `other`.
+    pub fn prefers_name(&self, namespace: &str, wanted: &str, other: &str) -> bool {
+        let calls = |role: &Role, name| allows(role, Permission::Call, Resource::Service(namespace, name));
+        let is_needed = |name, instead_of| self.roles().any(|role| calls(role, name) && !calls(role, instead_of));
+        is_needed(wanted, other) && !is_needed(other, wanted) && !self.needs_requests(namespace, other, None)
+    }
+
     /// Fails if relaying a port's bytes would change more than its users have chosen.
     ///
     /// # Errors

@@ -51,6 +51,25 @@ fn workloads_connect_by_the_last_roles_while_no_node_runs() {
 }
 
 #[test]
+fn a_node_that_has_missed_a_revocation_relays_nothing() {
+    let mut faults = vec![(0, Fault::Partition { side: vec![2], clients: false, lasts: ms(80_000) })];
+    faults.extend(all_killed(35_000, 40_000).take(2));
+    run_scenario(secured(795, faults), |shared| async move {
+        let site = Site::start(&shared).await?;
+        let shop = site.shop().await?;
+        shared.phase.send_replace(Phase::Storm);
+        sleep(ms(25_000)).await;
+        shop.open().await?;
+        site.admin.access().revoke("caller", "shop").await?;
+        sleep(ms(15_000)).await;
+        for _ in 0..3 {
+            assert!(!echoes(&mut shop.connect().await?).await, "a revoked caller was admitted");
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_connection_is_counted_once_although_no_node_admits_it() {
     run_scenario(secured(791, Vec::new()), |shared| async move {
         let site = Site::start(&shared).await?;

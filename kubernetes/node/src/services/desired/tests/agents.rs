@@ -374,6 +374,29 @@ fn a_role_with_methods_locks_out_no_caller_of_a_closed_tcp_port() {
 }
 
 #[test]
+fn a_role_can_name_the_only_port_by_its_number() {
+    use weft_proto::v1::{Permission, Role};
+    for (called, expected) in [("tcp:cart.81", "tcp:cart.81"), ("tcp:cart.81 tcp:cart", "tcp:cart"), ("*", "tcp:cart")]
+    {
+        let mut shop = Shop::new();
+        shop.at_level_7(|_| {});
+        shop.services = vec![service("cart", json!({}), json!([{"name": "web", "port": 81}]))];
+        shop.start_announced(1, true);
+        shop.select(&[(1, READY)]);
+        let role = |(index, service): (usize, &str)| Role {
+            name: format!("caller{index}"),
+            allows: vec![Permission::Call.into()],
+            namespaces: vec!["shop".into()],
+            services: vec![service.into()],
+            ..Role::default()
+        };
+        shop.at_level_7(|state| state.roles.extend(called.split(' ').enumerate().map(role)));
+        shop.select(&[(1, READY)]);
+        assert_eq!(shop.name_at("cart:81"), expected, "{called}");
+    }
+}
+
+#[test]
 fn an_upgrade_changes_only_open_http_ports_by_itself() {
     for (protocol, is_strict, expected) in
         [("http", false, "tcp:cart"), ("http", true, "http:cart"), ("grpc", false, "cart")]
