@@ -454,8 +454,9 @@ def pgbench_survives_a_rolling_restart_and_a_minute_without_nodes(mesh):
         assert mesh.is_redirected("app0", "db")
         assert ask(ip("outside"), b"echo") == b"echo"
         run("app0", f"bash -c ': < /dev/tcp/{ip('outside')}/{PORT}'")
-        for host in "front", "app0":
-            stays_refused(host, "db")
+        assert reaches("front", "db", PORT)
+        # Its agent has restarted without a state directory.
+        stays_refused("app0", "db")
         time.sleep(50)
         for node in NODES:
             mesh.nodes[node] = site.start_node(node)

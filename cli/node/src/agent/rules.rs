@@ -92,7 +92,7 @@ enum Step {
     Opens(bool),
     /// A TCP packet from this port, other than a reset.
     Reply(u16),
-    /// The first packet of a UDP flow.
+    /// The first packet of a flow.
     NewFlow,
     Translated,
     /// The port before translation.
@@ -237,7 +237,7 @@ fn destination_rules(args: &Agent, user: u32, capture: u16) -> Vec<Vec<Step>> {
 
     let mut rules = returns(open);
     rules.push(vec![Step::Translated, Step::Port(Protocol::Tcp, capture), Step::Return]);
-    rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::NewFlow, Step::Reject]]);
+    rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::Is(Protocol::Udp), Step::NewFlow, Step::Reject]]);
     rules
 }
 
@@ -267,7 +267,8 @@ fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
     if args.close_ports {
         rules.extend(returns([Step::Port(Protocol::Tcp, args.listen.port())]));
         rules.extend(returns(DHCP_CLIENT_PORTS.map(|port| Step::Port(Protocol::Udp, port))));
-        rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::NewFlow, Step::Reject]]);
+        rules
+            .extend([vec![Step::Opens(true), Step::Reset], vec![Step::Is(Protocol::Udp), Step::NewFlow, Step::Reject]]);
     }
     rules
 }
@@ -287,7 +288,8 @@ fn pod_rules(args: &Agent) -> Vec<Vec<Step>> {
     // A closed port's number may also be the local one of an outgoing connection.
     rules.extend(args.closed_ports.iter().flat_map(|port| refusals(&[], Step::Port, *port)));
     if args.closed_ports.is_empty() {
-        rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::NewFlow, Step::Reject]]);
+        rules
+            .extend([vec![Step::Opens(true), Step::Reset], vec![Step::Is(Protocol::Udp), Step::NewFlow, Step::Reject]]);
     }
     rules
 }
@@ -301,7 +303,7 @@ fn published_rules(args: &Agent) -> Vec<Vec<Step>> {
         return rules;
     }
     rules.push(vec![Step::Translated, Step::Opens(true), Step::Reset]);
-    rules.push(vec![Step::Translated, Step::NewFlow, Step::Reject]);
+    rules.push(vec![Step::Translated, Step::Is(Protocol::Udp), Step::NewFlow, Step::Reject]);
     rules
 }
 

@@ -155,7 +155,7 @@ fn expressions(step: Step) -> Vec<Vec<u8>> {
             mask(&[RST]),
             compare(EQUAL, &[0]),
         ],
-        Step::NewFlow => vec![is(Protocol::Udp), has_connection_flag(CT_STATE, STATE_NEW)],
+        Step::NewFlow => vec![has_connection_flag(CT_STATE, STATE_NEW)],
         Step::Translated => vec![has_connection_flag(CT_STATUS, STATUS_DNAT)],
         Step::OriginalPort(protocol, port) => {
             vec![is(protocol), original(CT_PROTO_DST), compare(EQUAL, &port.to_be_bytes())]

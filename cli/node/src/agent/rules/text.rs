@@ -42,7 +42,7 @@ fn step(step: Step) -> String {
         Step::Port(protocol, port) => format!("{} dport {port}", name(protocol)),
         Step::Opens(opens) => format!("tcp flags & (syn | ack) {} syn", if opens { "==" } else { "!=" }),
         Step::Reply(port) => format!("tcp sport {port} tcp flags & rst == 0"),
-        Step::NewFlow => "meta l4proto udp ct state new".into(),
+        Step::NewFlow => "ct state new".into(),
         Step::Translated => "ct status dnat".into(),
         Step::OriginalPort(protocol, port) => format!("meta l4proto {} ct original proto-dst {port}", name(protocol)),
         Step::Marker(marker) => format!("udp length {}", marker.udp_length()),
