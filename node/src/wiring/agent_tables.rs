@@ -18,7 +18,7 @@ use weft_tunnel::messages::{IssuedIdentity, NodeMessage, SignedIdentity, TableCh
 use super::tunnels::MeshTunnels;
 
 const HOUR_MS: i64 = 3_600_000;
-/// An identity is signed anew each hour, so it lasts for a day after the last node has gone.
+/// An identity is renewed every hour, so it lasts for a day after the last node has gone.
 const IDENTITY_HOURS: i64 = 26;
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 

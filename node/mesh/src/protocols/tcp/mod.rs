@@ -96,7 +96,7 @@ impl ConnectOptions {
 struct Handover(Arc<Mutex<Option<TcpPath>>>);
 
 impl TcpCaller {
-    /// Returns the identity that servers' agents are told.
+    /// Returns the identity that is sent to servers' agents.
     pub fn identity(&self, view: &ClusterView) -> CallerIdentity {
         let caller = &self.caller;
         let mut identity = CallerIdentity {

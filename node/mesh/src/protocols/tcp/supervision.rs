@@ -82,7 +82,7 @@ impl CallProxy<Http1Pool> {
         }
     }
 
-    /// Takes over an open connection of `client`. Resolves when it is no longer permitted. The server's agent is told the client's
+    /// Takes over an open connection of `client`. Resolves when it is no longer permitted. The server's agent receives the client's
     /// credential, unless it `is_known` there.
     pub fn adopt_tcp<'a>(
         &'a self,
