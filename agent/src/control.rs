@@ -93,6 +93,8 @@ struct Session {
     silent_seconds: AtomicU32,
     /// `None` until the table is this node's.
     link: Mutex<Option<NodeLink>>,
+    /// The client addresses of the nodes that this one cannot reach.
+    unreachable_nodes: Mutex<Vec<String>>,
     closed: CancellationToken,
 }
 
@@ -185,6 +187,12 @@ impl ControlConnection {
 
     pub(crate) fn link(&self) -> NodeLink {
         self.use_table().map_or(NodeLink::Current, |used| used.link)
+    }
+
+    /// Returns whether a node with a majority cannot reach the node at `address`.
+    pub(crate) fn is_cut_off(&self, address: &str) -> bool {
+        let Some(TableUse { link: NodeLink::Current, session: Some(session) }) = self.use_table() else { return false };
+        session.unreachable_nodes.lock().iter().any(|node| node == address)
     }
 
     /// Has a node count and supervise a connection that the tables have admitted, without waiting for it.
@@ -414,6 +422,7 @@ impl ControlConnection {
             waiting: Mutex::default(),
             silent_seconds: AtomicU32::new(0),
             link: Mutex::default(),
+            unreachable_nodes: Mutex::default(),
             closed: CancellationToken::new(),
         });
         let mut state = self.state.lock();
@@ -468,6 +477,7 @@ impl ControlConnection {
                 // The feed of a later connection has taken over.
                 Some(node_message::Kind::Table(_)) if session.closed.is_cancelled() => {}
                 Some(node_message::Kind::Table(change)) => {
+                    session.unreachable_nodes.lock().clone_from(&change.unreachable_nodes);
                     let link = if change.is_isolated { NodeLink::Absent } else { NodeLink::Current };
                     if self.table.send_if_modified(|table| feed.receive(change, table)) {
                         *session.link.lock() = Some(link);

@@ -121,6 +121,8 @@ pub struct Offer {
     /// The instances are registered while this is true. As long as it has a sender, a denied registration is retried, because the
     /// permission may be granted later.
     pub serving: watch::Receiver<bool>,
+    /// Whether the workload's addresses end with the agent, as a pod's do.
+    pub is_ephemeral: bool,
     /// Set while all instances are registered.
     pub registered: watch::Sender<bool>,
 }
@@ -153,7 +155,7 @@ pub enum AgentError {
 }
 
 impl Agent {
-    /// Runs until `stop`, and then deregisters the workload and waits for its connections.
+    /// Runs until `stop`, and then withdraws the workload and waits for its connections.
     ///
     /// # Errors
     /// Only for wrong settings. An unreachable cluster is retried.
@@ -203,7 +205,8 @@ impl Agent {
             let inbound = Arc::new(new_relay()?);
             inbound.start(listeners, &services.nodes);
             let registrations = registration::follow(&offer, &inbound, &self.zone, &stop).await?;
-            served = Some(ServedWorkload { offer, inbound, zone: self.zone, registrations });
+            let stays_member = !offer.is_ephemeral && inbound.has_packet_rules();
+            served = Some(ServedWorkload { offer, inbound, zone: self.zone, registrations, stays_member });
         }
         stop.cancelled().await;
 
@@ -260,7 +263,7 @@ impl Agent {
 
         let all = &tasks.all;
         all.spawn("nodes", nodes.clone().refresh_periodically());
-        all.spawn("node liveness", liveness::check_periodically(nodes.clone()));
+        all.spawn("node liveness", liveness::check_periodically(control.clone()));
         all.spawn("token renewals", nodes.clone().renew_tokens());
         all.spawn("tunnel updates", nodes.update_tunnels(tasks.released.clone()));
         all.spawn("control", control.clone().run(all.clone()));
@@ -345,13 +348,20 @@ struct ServedWorkload {
     inbound: Arc<InboundRelay>,
     zone: String,
     registrations: Vec<Registration>,
+    /// Whether callers must keep using the mesh while the agent is stopped, and find it again without a node.
+    stays_member: bool,
 }
 
 impl ServedWorkload {
-    /// Deregisters the instances, and waits for their connections.
+    /// Waits for the instances' connections, and deregisters them unless the host stays a member of the mesh.
     ///
     /// They stay as a last resort until just before the exit, because a restart cannot replace a service's only instance until then.
     async fn withdraw(mut self, tasks: &AgentTasks, control: &ControlConnection, drain_timeout: Duration) {
+        if self.stays_member {
+            tracing::info!(
+                "the host has packet rules, so its instances stay in the mesh for an hour; `weft service deregister` removes them"
+            );
+        }
         // Older nodes would keep sending new calls to a draining instance.
         if control.is_open() {
             let within = drain_timeout.saturating_sub(DEREGISTRATION_TIME);
@@ -360,6 +370,10 @@ impl ServedWorkload {
         let is_released = tasks.released.is_cancelled();
         let has_drained = self.registrations.len() > self.offer.ports.len() && !is_released;
 
+        if self.stays_member {
+            futures::future::join_all(self.registrations.into_iter().map(Registration::abandon)).await;
+            return tasks.connections.wait().await;
+        }
         // If the successor has registered first, the instance stays.
         if is_released {
             sleep(PROPAGATION_TIME).await;

@@ -1,6 +1,7 @@
 //! Ends the tunnels to a node that has gone silent. TCP would retransmit for 15 minutes, and a gRPC channel would wait as long.
 //!
-//! A node that accepts no connection may only be at its limit, so the cluster must confirm its loss.
+//! A node that accepts no connection may only be at its limit, so the cluster must confirm its loss. The tunnels to a node that is cut
+//! off end too once it has missed a change, because that may be a revocation.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -15,7 +16,7 @@ use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::sync::CancellationToken;
 use weft_host::Io;
 
-use crate::nodes::NodeDialer;
+use crate::control::ControlConnection;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -64,14 +65,22 @@ impl ActiveNodes {
 }
 
 /// Never returns.
-pub(crate) async fn check_periodically(nodes: Arc<NodeDialer>) {
+pub(crate) async fn check_periodically(control: Arc<ControlConnection>) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        join_all(nodes.active.list().iter().map(|(address, activity)| check(&nodes, address, activity))).await;
+        let active = control.nodes.active.list();
+        join_all(active.iter().map(|(address, activity)| check(&control, address, activity))).await;
     }
 }
 
-async fn check(nodes: &NodeDialer, address: &str, activity: &NodeActivity) {
+async fn check(control: &ControlConnection, address: &str, activity: &NodeActivity) {
+    let nodes = &control.nodes;
+    let version = control.table.borrow().version();
+    if control.is_cut_off(address) && nodes.is_behind(address, version).await {
+        tracing::warn!(address, "a node is cut off from its cluster; closing the connections through it");
+        return activity.lost.cancel();
+    }
+
     let progress = &activity.progress;
     let is_overdue = progress.compare_exchange(WAITING, OVERDUE, Ordering::Relaxed, Ordering::Relaxed) == Err(OVERDUE);
     if !is_overdue && nodes.is_member(address) {

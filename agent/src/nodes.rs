@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use weft_common::address::{connect_first, host_without_port};
 use weft_common::rng::SeededRng;
 use weft_host::{Host, Io};
-use weft_sdk::Tls;
+use weft_sdk::{ErrorCode, Tls};
 use weft_tunnel::messages::{AgentInstance, TableVersion};
 use weft_tunnel::{AGENT_RELAY, CONTROL_API, TunnelRequest, TunnelResponse};
 
@@ -163,6 +163,15 @@ impl NodeDialer {
             self.mark_failed(address);
         }
         responds
+    }
+
+    /// Returns whether a node responds that it has no majority, and lacks changes that a table at `version` has.
+    pub(crate) async fn is_behind(&self, address: &str, version: TableVersion) -> bool {
+        let request = TunnelRequest { captures: false, accepts_isolated: Some(version), ..self.template.clone() };
+        let Ok(Ok((_, response))) = timeout(CONNECT_TIMEOUT, self.request(address, &request)).await else {
+            return false;
+        };
+        response.error.is_some_and(|error| error.code() == ErrorCode::NotReady)
     }
 
     /// Tries a node last until a probe finds that it works.

@@ -44,7 +44,7 @@ pub trait SourceRules: Send + Sync {
     /// Connects to a server of this host. Also returns the address that the server sees, which has the IP address `caller`.
     ///
     /// # Errors
-    /// `Unsupported` if the rules are not installed, or the addresses are of different families.
+    /// `Unsupported` if the rules are not installed. Both addresses must be of one family.
     fn connect_as(&self, caller: IpAddr, server: SocketAddr) -> BoxFuture<'_, io::Result<(Connection, SocketAddr)>>;
 }
 
@@ -58,6 +58,11 @@ pub(crate) struct CallerDialer {
 impl CallerDialer {
     /// Both sockets seem to be connected to the caller's host. The guard keeps them out of the bypass reports.
     pub(super) async fn connect(&self, caller: IpAddr, server: SocketAddr) -> io::Result<(Connection, MeshAddress)> {
+        // A node that relays the connection may see its caller on loopback, or at an address of the other family.
+        let caller = caller.to_canonical();
+        let is_usable = !caller.is_loopback() && caller.is_ipv4() == server.is_ipv4();
+        let caller = if is_usable { caller } else { nobody_like(server.ip()) };
+
         let dialled = self.mesh_addresses.track(SocketAddr::new(caller, server.port() ^ FLIPPED_PORT_BIT));
         let within =
             if self.translated_ports.lock().contains(&server.port()) { BACKLOG_TIMEOUT } else { CONNECT_TIMEOUT };

@@ -251,6 +251,10 @@ impl Grants {
         }
     }
 
+    pub(super) fn has_packet_rules(&self) -> bool {
+        self.as_caller.as_ref().is_some_and(|dialer| dialer.rules.are_installed())
+    }
+
     pub(super) fn check_rules(&self, port: &WorkloadPort, node: SocketAddr) -> io::Result<()> {
         port.check_rules(self.as_caller.as_ref(), node)
     }

@@ -145,6 +145,10 @@ impl InboundRelay {
         Ok(NodeConfigs { for_calls: Arc::new(for_calls), for_grants: Arc::new(for_grants), signatures })
     }
 
+    pub(crate) fn has_packet_rules(&self) -> bool {
+        self.grants.has_packet_rules()
+    }
+
     /// Waits until nodes can be recognised.
     pub(crate) async fn ready(&self) -> NodeConfigs {
         let configs = self.for_nodes.subscribe().wait_for(Option::is_some).await.ok().and_then(|it| it.clone());

@@ -22,7 +22,8 @@ pub(crate) struct WorkloadPort {
     /// Empty for a pod, whose grants name their instances.
     pub(crate) instance: AgentInstance,
     pub(crate) has_proxy_protocol: bool,
-    loopback: SocketAddr,
+    /// The port, with the address that `--serve` names, or else the loopback address.
+    address: SocketAddr,
     names_address: bool,
     /// For a pod, the only addresses to connect to. Otherwise empty.
     pod_ips: Vec<IpAddr>,
@@ -44,7 +45,7 @@ impl WorkloadPort {
                 pod_port: 0,
             },
             has_proxy_protocol: port.has_proxy_protocol,
-            loopback: port.address,
+            address: port.address,
             names_address: port.names_address,
             pod_ips: Vec::new(),
             listeners: Listeners::new(port.address),
@@ -58,7 +59,7 @@ impl WorkloadPort {
         WorkloadPort {
             instance: AgentInstance::default(),
             has_proxy_protocol: false,
-            loopback: (Ipv4Addr::LOCALHOST, port).into(),
+            address: (Ipv4Addr::LOCALHOST, port).into(),
             names_address: false,
             listen_ip: pod_ips.first().copied(),
             pod_ips,
@@ -77,7 +78,7 @@ impl WorkloadPort {
                 service = self.instance.service,
                 "the host has no packet rules for this server, so it gets no calls; install those of --print-rules, or write \
                  --serve SERVICE=127.0.0.1:{} if it may treat all callers as local",
-                self.loopback.port()
+                self.address.port()
             );
         }
         if is_refused { Err(io::Error::new(io::ErrorKind::PermissionDenied, "no packet rules")) } else { Ok(()) }
@@ -95,21 +96,21 @@ impl WorkloadPort {
     /// Returns the server's port at the host's own address.
     fn own_address(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<SocketAddr> {
         let ip = self.listen_ip.map_or_else(|| host.source_ip(node), Ok)?;
-        Ok(SocketAddr::new(ip.to_canonical(), self.loopback.port()))
+        Ok(SocketAddr::new(ip.to_canonical(), self.address.port()))
     }
 
     /// Opens a connection for the node at `node`.
     pub(crate) async fn connect(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<Connection> {
         if let Some((last, others)) = self.pod_ips.split_last() {
             for ip in others {
-                if let Ok(connection) = host.connect(SocketAddr::new(*ip, self.loopback.port())).await {
+                if let Ok(connection) = host.connect(SocketAddr::new(*ip, self.address.port())).await {
                     return Ok(connection);
                 }
             }
-            return host.connect(SocketAddr::new(*last, self.loopback.port())).await;
+            return host.connect(SocketAddr::new(*last, self.address.port())).await;
         }
         if self.names_address || node.ip().to_canonical().is_loopback() {
-            return host.connect(self.loopback).await;
+            return host.connect(self.address).await;
         }
 
         let own = self.own_address(host, node)?;
@@ -121,7 +122,7 @@ impl WorkloadPort {
             Err(error) => error,
         };
         let ip = self.listeners.fallback(host, own.ip()).await?.ok_or(refused)?;
-        host.connect(SocketAddr::new(ip, self.loopback.port())).await
+        host.connect(SocketAddr::new(ip, self.address.port())).await
     }
 
     /// Returns whether the kernel lists the server's socket. It does not if the host forwards the port to a container.
@@ -141,12 +142,12 @@ impl WorkloadPort {
                 addresses.dedup();
                 addresses
             }
-            _ => vec![self.loopback],
+            _ => vec![self.address],
         }
     }
 
-    /// Opens a connection from the address `caller` to `dialled` as far as that is possible, and otherwise like [`WorkloadPort::connect`].
-    /// Waits without a limit while the server's backlog is full.
+    /// Opens a connection from the address `caller`, to `dialled` if the server listens there. Fails if the server would see its own
+    /// host instead. Waits without a limit while the server's backlog is full.
     pub(super) async fn connect_as(
         &self,
         host: &Arc<dyn Host>,
@@ -154,20 +155,15 @@ impl WorkloadPort {
         caller: Option<(&CallerDialer, IpAddr)>,
         dialled: Option<IpAddr>,
     ) -> io::Result<(Connection, Option<MeshAddress>)> {
-        let is_local = |ip: IpAddr| ip.to_canonical().is_loopback();
-        if self.names_address || is_local(node.ip()) {
+        if self.names_address || node.ip().to_canonical().is_loopback() {
             return Ok((self.connect(host, node).await?, None));
         }
-        // A node that relays the connection may see its caller at an address of the other family.
-        let (caller, dialled) = match (caller, dialled) {
-            (Some((dialer, ip)), Some(to)) if ip.to_canonical().is_ipv4() != to.is_ipv4() => {
-                let nobody = nobody_like(to);
-                let has_route = host.source_ip((nobody, 1).into()).is_ok();
-                if has_route { (Some((dialer, nobody)), dialled) } else { (caller, None) }
-            }
-            same => same,
+        // Without a route to the stand-in for a caller of the other family, the server is reached in the caller's family.
+        let has_source = |to: &IpAddr| {
+            caller.is_none_or(|(_, ip)| ip.to_canonical().is_ipv4() == to.is_ipv4())
+                || host.source_ip((nobody_like(*to), 1).into()).is_ok()
         };
-        let dialled = dialled.map(|ip| SocketAddr::new(ip, self.loopback.port()));
+        let dialled = dialled.filter(has_source).map(|ip| SocketAddr::new(ip, self.address.port()));
         let connect = || async {
             if let Some(dialled) = dialled
                 && let Ok(connection) = host.connect(dialled).await
@@ -176,41 +172,45 @@ impl WorkloadPort {
             }
             self.connect(host, node).await
         };
-        let Some((dialer, ip)) = caller.filter(|(_, ip)| !is_local(*ip)) else { return Ok((connect().await?, None)) };
+        let Some((dialer, ip)) = caller else { return Ok((connect().await?, None)) };
 
-        let server = dialled.map_or_else(|| self.own_address(host, node), Ok)?;
-        let as_caller = || dialer.connect(ip.to_canonical(), server);
-        let (error, ordinary) = loop {
-            let error = match as_caller().await {
+        let server = dialled.or(self.listeners.alternative()).map_or_else(|| self.own_address(host, node), Ok)?;
+        let ordinary = loop {
+            let error = match dialer.connect(ip, server).await {
                 Ok((connection, in_mesh)) => return Ok((connection, Some(in_mesh))),
                 Err(error) => error,
             };
-            if error.kind() != io::ErrorKind::TimedOut {
-                break (error, connect().await?);
+            match error.kind() {
+                // The rules of an older pod do not translate.
+                io::ErrorKind::Unsupported if self.is_of_pod() => return Ok((connect().await?, None)),
+                io::ErrorKind::TimedOut => {}
+                _ => break connect().await?,
             }
             // If an ordinary connection is slow too, the server's backlog is full.
             if let Ok(ordinary) = timeout(CONNECT_TIMEOUT, connect()).await {
-                break (error, ordinary?);
+                break ordinary?;
             }
         };
-        if error.kind() == io::ErrorKind::Unsupported || ordinary.remote != server {
+
+        // The server may have started in between, or listen on another address.
+        let error = match dialer.connect(ip, ordinary.remote).await {
+            Ok((connection, in_mesh)) => return Ok((connection, Some(in_mesh))),
+            Err(error) => error,
+        };
+        dialer.translated_ports.lock().remove(&server.port());
+        // The host forwards the port to a container, for which the host's address is not local.
+        if !self.listeners.has_server(host, ordinary.remote.ip()).await {
             return Ok((ordinary, None));
         }
-        // The server may have started in between.
-        match as_caller().await {
-            Ok((connection, in_mesh)) => Ok((connection, Some(in_mesh))),
-            Err(error) => {
-                dialer.translated_ports.lock().remove(&server.port());
-                self.untranslated_warning.call_once(|| {
-                    tracing::warn!(
-                        service = self.instance.service,
-                        caller = %ip,
-                        %error,
-                        "cannot connect from a caller's address, so the server sees this host's; let the firewall accept all traffic on lo"
-                    );
-                });
-                Ok((ordinary, None))
-            }
-        }
+        self.untranslated_warning.call_once(|| {
+            tracing::warn!(
+                service = self.instance.service,
+                caller = %ip,
+                %error,
+                "cannot connect from a caller's address, so its connections fail; add a route to that address, and let the firewall \
+                 accept and track all traffic on lo"
+            );
+        });
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the caller would appear local"))
     }
 }

@@ -250,15 +250,30 @@ def a_full_backlog_delays_connections(mesh):
         until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
 
 
-def a_port_without_connection_tracking_is_reached_from_its_own_host(_):
+def no_caller_appears_local_without_connection_tracking(_):
     for rule in f"tcp sport {PORT} notrack", f"ip daddr {ip('front')} notrack":
         run("db", "nft -f -", f"table inet raw {{ chain output {{ type filter hook output priority -300; {rule}; }}; }}")
         try:
             # Nothing may reach the port that the agent dials at the caller's host.
             with socket.create_server(("", PORT ^ 0x8000)):
-                assert ask(ip("db"), b"peer") == ip("db").encode()
+                assert outcome(lambda: ask(ip("db"), b"peer")) in ("ConnectionResetError", "ConnectionRefusedError")
         finally:
             run("db", "nft delete table inet raw")
+        until(lambda: outcome(lambda: ask(ip("db"), b"peer")) == ip("front").encode())
+
+
+def a_stopped_agent_keeps_its_host_in_the_mesh(mesh):
+    site.install_rules("db", f"{mesh.flags['db']} --permissive")
+    stop(mesh.agents["db"])
+    try:
+        # Longer than its lease.
+        for _ in range(15):
+            assert not reaches("front", "db", PORT), "a connection has left the mesh"
+            time.sleep(1)
+    finally:
+        site.install_rules("db", mesh.flags["db"])
+        mesh.start_agent("db")
+        until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
 
 
 def a_connection_back_to_the_caller_does_not_inherit_a_translation(_):
@@ -516,10 +531,11 @@ CASES = [
     a_server_learns_its_caller,
     health_checks_do_not_connect,
     a_full_backlog_delays_connections,
-    a_port_without_connection_tracking_is_reached_from_its_own_host,
+    no_caller_appears_local_without_connection_tracking,
     a_connection_back_to_the_caller_does_not_inherit_a_translation,
     a_server_that_has_just_started_can_be_called_back,
     a_killed_agent_resets_its_application,
+    a_stopped_agent_keeps_its_host_in_the_mesh,
     denied_connections_are_refused_until_they_are_permitted,
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,

@@ -5,6 +5,7 @@
 
 mod admission;
 mod directory;
+mod evidence;
 mod keys;
 mod route;
 mod sections;
@@ -14,6 +15,7 @@ mod tests;
 
 pub use admission::{Refusal, Visitor};
 pub use directory::{Directory, NetworkCheck, PodClass, Subscriber, is_server, pod_hash};
+pub use evidence::Evidence;
 pub use route::{Choice, Load, NodeLink, Route, Target};
 pub use sections::Sections;
 pub use table::{Table, TableFeed, is_behind, version_of};

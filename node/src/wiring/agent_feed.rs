@@ -2,20 +2,21 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use weft_cluster_agent::{Directory, is_behind, version_of};
+use weft_cluster_agent::{Directory, Evidence, version_of};
 use weft_cluster_base::SERVING_LEVEL_MIN;
+use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::Tasks;
 use weft_kubernetes_node::NetworkPolicies;
 use weft_listener::CapturedAddresses;
 use weft_mesh::NetworkRules;
-use weft_tunnel::messages::TableVersion;
+use weft_tunnel::messages::{TableChange, TableVersion};
 
 use super::captured_addresses;
 
@@ -31,8 +32,8 @@ pub(super) fn is_current(view: &ClusterView) -> bool {
 #[derive(Clone)]
 pub(super) struct TableSource {
     pub(super) directory: Arc<Directory>,
-    pub(super) version: TableVersion,
-    pub(super) is_isolated: bool,
+    /// The fields of each change that describe the node.
+    pub(super) state: TableChange,
 }
 
 /// What the feed is derived from.
@@ -43,18 +44,25 @@ pub(super) struct FeedInputs {
     pub(super) policies: Option<Arc<NetworkPolicies>>,
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct AgentFeed {
     captured: watch::Sender<Option<CapturedAddresses>>,
     tables: watch::Sender<Option<TableSource>>,
     subscribed: Arc<Notify>,
-    was_current: Arc<AtomicBool>,
+    evidence: Arc<Mutex<Evidence>>,
+    private_copies: watch::Receiver<Option<Arc<State>>>,
 }
 
 impl AgentFeed {
     /// Starts the task that follows the inputs until the node stops.
     pub(super) fn start(inputs: FeedInputs, tasks: &Tasks) -> AgentFeed {
-        let feed = AgentFeed::default();
+        let feed = AgentFeed {
+            captured: watch::Sender::default(),
+            tables: watch::Sender::default(),
+            subscribed: Arc::default(),
+            evidence: Arc::default(),
+            private_copies: inputs.private_copies.clone(),
+        };
         tasks.spawn("agent feed", feed.clone().follow(inputs));
         feed
     }
@@ -73,19 +81,25 @@ impl AgentFeed {
         receiver
     }
 
-    /// Returns whether a node without a majority may serve an agent whose table has `version`. One that has restarted alone may have
-    /// been down for any time.
+    /// Returns whether a node without a majority may serve an agent whose table has `version`.
     pub(super) fn has_last_known_rules(&self, view: &ClusterView, version: TableVersion) -> bool {
-        self.was_current.load(Ordering::Relaxed)
-            && !view.is_registry_stale()
-            && !is_behind(version_of(&view.registry), version)
+        let follows_kubernetes = self.private_copies.borrow().is_some();
+        !view.is_registry_stale()
+            && self.evidence.lock().admits(version_of(&view.registry), version, follows_kubernetes)
+    }
+
+    /// Records the version of the table with which an authenticated agent has arrived.
+    pub(super) fn witness(&self, view: &ClusterView, version: TableVersion) {
+        self.evidence.lock().witness(version_of(&view.registry), version);
     }
 
     async fn follow(self, FeedInputs { mut views, mut private_copies, policies }: FeedInputs) {
         let has_caught_up = |view: &Arc<ClusterView>| view.report_of(view.me).is_some() && is_current(view);
         let mut watched = views.clone();
         let catching_up = async {
-            self.was_current.store(watched.wait_for(has_caught_up).await.is_ok(), Ordering::Relaxed);
+            if watched.wait_for(has_caught_up).await.is_ok() {
+                *self.evidence.lock() = Evidence::WasCurrent;
+            }
             pending().await
         };
         let mut policy_changes = policies.as_ref().map_or_else(|| watch::channel(()).1, |policies| policies.changes());
@@ -119,7 +133,12 @@ impl AgentFeed {
     }
 
     fn publish(&self, view: &Arc<ClusterView>, private_copy: Option<Arc<State>>, policies: Option<&NetworkPolicies>) {
-        let (version, is_isolated) = (version_of(&view.registry), !is_current(view));
+        let state = TableChange {
+            version: Some(version_of(&view.registry)),
+            is_isolated: !is_current(view),
+            unreachable_nodes: unreachable_nodes(view).cloned().collect(),
+            ..TableChange::default()
+        };
         let view = private_copy
             .map_or_else(|| view.clone(), |registry| Arc::new(ClusterView { registry, ..(**view).clone() }));
         let captured = Some(captured_addresses::compute(&view));
@@ -131,8 +150,12 @@ impl AgentFeed {
         let fingerprint =
             |ca_pem: &str| weft_tls::self_issued::fingerprint(ca_pem).map(|it| Bytes::copy_from_slice(&it));
         let directory = Directory::new(view, policies.map(NetworkPolicies::classes), fingerprint, previous.as_deref());
-        self.tables.send_replace(Some(TableSource { directory: Arc::new(directory), version, is_isolated }));
+        self.tables.send_replace(Some(TableSource { directory: Arc::new(directory), state }));
     }
+}
+
+fn unreachable_nodes(view: &ClusterView) -> impl Iterator<Item = &String> {
+    view.registry.nodes().filter(|node| !view.usable(NodeId(node.id))).map(|node| &node.client_address)
 }
 
 /// Returns whether the tables of two views can differ. Most views change only leaders and health reports.
@@ -140,5 +163,6 @@ fn differs(old: &ClusterView, new: &ClusterView) -> bool {
     !Arc::ptr_eq(&old.registry, &new.registry)
         || old.enforces_access != new.enforces_access
         || is_current(old) != is_current(new)
+        || unreachable_nodes(old).ne(unreachable_nodes(new))
         || old.registry.next_token_expiry(old.as_of).is_some_and(|expiry| expiry <= new.as_of)
 }

@@ -13,7 +13,7 @@ use weft_cluster_registry::view::ClusterView;
 use weft_listener::ControlAgent;
 use weft_mesh::{NetworkRules, TcpCaller};
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
-use weft_tunnel::messages::{IssuedIdentity, NodeMessage, SignedIdentity, TableChange, node_message};
+use weft_tunnel::messages::{IssuedIdentity, NodeMessage, SignedIdentity, node_message};
 
 use super::tunnels::MeshTunnels;
 
@@ -30,6 +30,9 @@ impl MeshTunnels {
             namespace: names::namespace_or_default(&agent.request.namespace),
             fingerprint: &agent.request.fingerprint,
         };
+        if let Some(version) = agent.request.accepts_isolated {
+            self.feed.witness(&self.view.borrow(), version);
+        }
         let client = self.tcp_caller(agent, agent.caller.clone());
         let mut sources = self.feed.tables();
         let mut sent = Sections::default();
@@ -48,11 +51,7 @@ impl MeshTunnels {
                 }
                 table.set_identity(&signed);
 
-                let state = TableChange {
-                    version: Some(source.version),
-                    is_isolated: source.is_isolated,
-                    ..Default::default()
-                };
+                let state = source.state;
                 let mut changes = table.changes_since(&sent, state.clone());
                 if sent_state.as_ref().is_some_and(|known| changes == std::slice::from_ref(known)) {
                     changes.clear();

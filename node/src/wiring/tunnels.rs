@@ -56,6 +56,11 @@ pub(super) fn own_ports(Ports { addresses, .. }: &Ports) -> BTreeMap<u32, String
     all.map(|(socket, destination)| (socket.local_addr().port().into(), destination)).collect()
 }
 
+/// Returns whether the node may lack a revocation that the agent has applied.
+fn has_missed_changes(view: &ClusterView, request: &TunnelRequest) -> bool {
+    !is_current(view) && request.accepts_isolated.is_some_and(|it| is_behind(version_of(&view.registry), it))
+}
+
 impl MeshTunnels {
     fn kafka_target(&self, agent: AgentIdentity, address: String) -> TunnelTarget {
         let kafka = self.kafka.clone();
@@ -185,7 +190,7 @@ impl TunnelBackend for MeshTunnels {
     ) -> BoxFuture<'a, Result<TunnelResponse, Error>> {
         Box::pin(async move {
             let view = self.calls.view().clone();
-            if view.registry.level() < SERVING_LEVEL_MIN {
+            if view.registry.level() < SERVING_LEVEL_MIN || has_missed_changes(&view, request) {
                 return Err(error(ErrorCode::NotReady, "this node has not caught up with its cluster"));
             }
             let usable = view.registry.nodes().filter(|node| !node.draining && view.usable(NodeId(node.id)));
@@ -218,11 +223,7 @@ impl TunnelBackend for MeshTunnels {
             let namespace = names::namespace_or_default(&request.namespace);
             names::check("namespace", namespace)
                 .map_err(|reason| error(ErrorCode::InvalidArgument, reason.to_string()))?;
-            let view = self.calls.view().clone();
-            // It may lack a revocation that the agent has applied.
-            if !is_current(&view)
-                && request.accepts_isolated.is_some_and(|it| is_behind(version_of(&view.registry), it))
-            {
+            if has_missed_changes(&self.calls.view(), request) {
                 return Err(error(ErrorCode::NotReady, "this node has not caught up with its cluster").into());
             }
             let agent = AgentIdentity { caller, namespace: namespace.into() };

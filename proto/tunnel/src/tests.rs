@@ -207,7 +207,14 @@ fn tables_and_saved_states_keep_their_bytes() {
         agent_id: "i".into(),
         description: Some(TunnelResponse { has_table: true, ..TunnelResponse::default() }),
         captured: Some(wire::CapturedChange::default()),
-        table: Some(wire::TableChange { removed: vec!["r".into()], put, continues: true, version, is_isolated: true }),
+        table: Some(wire::TableChange {
+            removed: vec!["r".into()],
+            put,
+            continues: true,
+            version,
+            is_isolated: true,
+            unreachable_nodes: vec!["n".into()],
+        }),
     };
     let request =
         TunnelRequest { fingerprint: "f".into(), accepts_isolated: version, is_draining: true, ..Default::default() };

@@ -385,6 +385,15 @@ impl Registration {
         *self.instance.borrow()
     }
 
+    /// Stops renewing the lease, and leaves the instance registered until it expires.
+    pub async fn abandon(mut self) {
+        if let Some(task) = self.task.take() {
+            task.abort();
+            // The task must have ended before the drop asks it to deregister.
+            let _ = task.await;
+        }
+    }
+
     /// Deregisters the instance, so that it receives no new calls. The server should finish the calls in flight.
     ///
     /// # Errors

@@ -117,6 +117,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
         metadata: Vec::new(),
         ports,
         serving: watch::channel(true).1,
+        is_ephemeral: false,
         registered: watch::Sender::new(false),
     };
     let agent = Agent {

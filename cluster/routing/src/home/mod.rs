@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_cluster_base::ids::{InstanceId, Millis};
+use weft_cluster_registry::registry::claimed_addresses;
 use weft_common::Backoff;
 use weft_proto::internal::v1::{InstanceFlip, InstanceRecord};
 use xxhash_rust::xxh3::xxh3_64;
@@ -38,10 +39,10 @@ const WRITE_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The minimum time between the starts of two checks of an instance, however many calls fail.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
-/// How long a silent agent's instance outlasts its lease. Its callers may still reach it, and would otherwise leave the mesh.
-const SILENCE_MAX: Duration = Duration::from_secs(3_600);
+/// How long a member of the mesh that is down outlasts its lease. Its callers would dial its addresses in plaintext afterwards.
+const ABSENCE_MAX: Duration = Duration::from_secs(3_600);
 /// The extension of such a lease. It covers a few checks, after which an agent that responds again has renewed it.
-const SILENCE_STEP: Duration = Duration::from_secs(10);
+const ABSENCE_STEP: Duration = Duration::from_secs(10);
 
 /// Why a health check failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,13 +51,11 @@ pub struct CheckFailure {
     pub reason: String,
     /// The instance accepted the connection but did not respond in time, as a server does whose workers are all occupied.
     pub is_unanswered: bool,
-    /// Its agent's host did not respond at all. It may only be cut off from the nodes.
-    pub is_silent: bool,
 }
 
 impl From<String> for CheckFailure {
     fn from(reason: String) -> CheckFailure {
-        CheckFailure { reason, is_unanswered: false, is_silent: false }
+        CheckFailure { reason, is_unanswered: false }
     }
 }
 
@@ -140,8 +139,6 @@ struct Watched {
     healthy: bool,
     /// It was healthy, and its checks have since failed only by going unanswered.
     is_busy: bool,
-    /// As in the last check's [`CheckFailure`].
-    is_silent: bool,
     reason: String,
     /// Consecutive results that contradict `healthy`.
     against: u32,
@@ -276,7 +273,6 @@ impl Home {
         let watched = Watched {
             healthy: record.healthy,
             is_busy: record.is_busy,
-            is_silent: false,
             reason: record.reason.clone(),
             against: 0,
             call_failed: false,
@@ -375,9 +371,10 @@ impl Home {
     fn end_leases(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         while let Some(id) = self.leases.pop(now) {
             let Some(watched) = self.watched.get_mut(&id) else { continue };
-            if !watched.ended && watched.is_silent && watched.overdue < SILENCE_MAX {
-                watched.overdue += SILENCE_STEP;
-                self.leases.grant_for(now, id, SILENCE_STEP);
+            let is_member = claimed_addresses(&watched.record).next().is_some();
+            if is_member && !watched.healthy && !watched.ended && watched.overdue < ABSENCE_MAX {
+                watched.overdue += ABSENCE_STEP;
+                self.leases.grant_for(now, id, ABSENCE_STEP);
             } else {
                 watched.ended = true;
                 self.expired.insert(id);
@@ -418,7 +415,6 @@ impl Watched {
             self.against = 0;
             self.call_failed = false;
         }
-        self.is_silent = result.as_ref().is_err_and(|failure| failure.is_silent);
         let is_down = result.as_ref().is_err_and(|failure| !failure.is_unanswered);
         self.is_busy = was_alive && !self.healthy && !is_down;
         self.reason = match result {

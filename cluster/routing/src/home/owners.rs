@@ -1,5 +1,5 @@
 //! Ties an instance without a lease to the identity that registered it. A lease needs no owner, because its renewals are authorized,
-//! unless its instance can outlast it by being silent.
+//! unless its instance can outlast it as a member of the mesh.
 
 use std::sync::Arc;
 

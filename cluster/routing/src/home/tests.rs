@@ -270,7 +270,7 @@ fn an_instance_is_busy_while_its_checks_only_go_unanswered() {
         bench.put(stored.clone());
         let mut states = String::new();
         for (number, result) in (1..).zip(results.chars()) {
-            let failure = CheckFailure { reason: String::new(), is_unanswered: result == 'u', is_silent: false };
+            let failure = CheckFailure { reason: String::new(), is_unanswered: result == 'u' };
             let result = if result == 'p' { Ok(()) } else { Err(failure) };
             if let [Effect::Write(flips)] = &bench.input(Input::Checked { id: InstanceId(1), number, result })[..] {
                 stored = InstanceRecord { healthy: flips[0].healthy, is_busy: flips[0].is_busy, ..stored };
@@ -290,15 +290,16 @@ fn an_instance_is_busy_while_its_checks_only_go_unanswered() {
 }
 
 #[test]
-fn a_silent_agent_outlasts_its_lease_for_an_hour() {
-    for (is_silent, seconds) in [(true, 3_603), (false, 3)] {
+fn a_member_that_is_down_outlasts_its_lease_for_an_hour() {
+    for (addresses, is_down, seconds) in [("10.0.0.1:80", true, 3_603), ("10.0.0.1:80", false, 3), ("", true, 3)] {
         let mut bench = Bench::new(1);
         let check = HealthCheck { interval_ms: 7_200_000, unhealthy_after: 1, ..Default::default() };
-        bench.put(InstanceRecord { ttl_ms: 3_000, check: Some(check), ..record(1) });
-        let result = Err(CheckFailure { reason: String::new(), is_unanswered: true, is_silent });
+        let metadata = [(weft_cluster_registry::registry::ADDRESSES_KEY.to_owned(), addresses.to_owned())].into();
+        bench.put(InstanceRecord { ttl_ms: 3_000, check: Some(check), metadata, ..record(1) });
+        let result = if is_down { Err("refused".to_owned().into()) } else { Ok(()) };
         bench.input(Input::Checked { id: InstanceId(1), number: 1, result });
         let effects = (0..100_000).map(|_| bench.next()).find(|effects| !effects.is_empty());
-        assert_eq!(effects, Some(vec![Effect::Remove(InstanceId(1), Millis(5))]));
+        assert_eq!(effects, Some(vec![Effect::Remove(InstanceId(1), Millis(5))]), "{addresses} {is_down}");
         assert_eq!(bench.after_ms() / 1_000, seconds);
     }
 }

@@ -43,7 +43,6 @@ impl HealthChecker {
                 CheckError::Silent(_) => accepts_grants(record),
                 _ => matches!(error, CheckError::Unanswered(_)),
             },
-            is_silent: matches!(error, CheckError::Silent(_)),
             reason: error.into_reason(),
         })
     }

@@ -106,6 +106,7 @@ impl Members {
                 metadata: Vec::new(),
                 ports: vec![port],
                 serving: watch::channel(true).1,
+                is_ephemeral: false,
                 registered,
             };
             let agent = Agent { inbound: Some((vec![listener], offer)), ..members.agent(NAMESPACE) };

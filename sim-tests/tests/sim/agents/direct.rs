@@ -151,6 +151,7 @@ impl Site {
             metadata: Vec::new(),
             ports: vec![port],
             serving: watch::channel(true).1,
+            is_ephemeral: false,
             registered,
         };
         let inbound = Some((vec![self.listen(INBOUND_PORT).await?], offer));

@@ -59,6 +59,7 @@ async fn start_agent(site: &Site) -> turmoil::Result<Arc<dyn Host>> {
         metadata: Vec::new(),
         ports: vec![port],
         serving: watch::channel(true).1,
+        is_ephemeral: false,
         registered: watch::Sender::new(false),
     };
     let agent = Agent {

@@ -28,9 +28,6 @@ impl SourceRules for MarkerSender {
 
     fn connect_as(&self, caller: IpAddr, server: SocketAddr) -> BoxFuture<'_, io::Result<(Connection, SocketAddr)>> {
         Box::pin(async move {
-            if caller.is_ipv4() != server.is_ipv4() {
-                return Err(io::ErrorKind::Unsupported.into());
-            }
             self.require_source_rules()?;
             let socket = if caller.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             let options = SockRef::from(&socket);
