@@ -5,7 +5,7 @@ use weft_proto::internal::v1::PortRule;
 use weft_proto::v1::{Permission, Role};
 
 use super::methods::covers;
-use super::{GROUP, Resource, allows, is_expired, roles};
+use super::{GROUP, Resource, allows_in, is_expired, roles};
 use crate::policy::CallTarget;
 use crate::view::ClusterView;
 
@@ -16,8 +16,9 @@ pub fn tcp_callers(view: &ClusterView, namespace: &str, service: &str) -> PortRu
     }
     let registry = &*view.registry;
     let target = CallTarget { service, method: "CONNECT", path: "" };
-    let permits =
-        |role: &Role| allows(role, Permission::Call, Resource::Service(namespace, service)) && covers(role, &target);
+    let permits = |role: &Role| {
+        allows_in(registry, role, Permission::Call, Resource::Service(namespace, service)) && covers(role, &target)
+    };
 
     let mut rule = PortRule::default();
     for grant in registry.grants().filter(|grant| registry.granted_to(&grant.to).any(permits)) {

@@ -5,7 +5,7 @@ use weft_cluster_base::errors::error;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 use super::{
-    Resource, allows, authentication_required, check_registry_is_current, decide, groups, is_handler_path,
+    Resource, allows_in, authentication_required, check_registry_is_current, decide, groups, is_handler_path,
     needs_no_role, roles, suggest_grant,
 };
 use crate::policy::{CallTarget, MethodPattern};
@@ -54,7 +54,7 @@ pub fn check_call_roles(
     }
     check_registry_is_current(view)?;
     let on = Resource::Service(namespace, service);
-    let permits = |role: &Role| allows(role, Permission::Call, on) && covers(role, target);
+    let permits = |role: &Role| allows_in(&view.registry, role, Permission::Call, on) && covers(role, target);
     let who = &caller.principal;
     if roles(&view.registry, who, groups(view, caller)?).any(permits)
         || view.registry.service(namespace, service).is_some_and(|service| service.is_public(target))
@@ -78,12 +78,12 @@ pub fn check_call_roles(
 
 /// Returns whether a caller may call every method of the service registered as `service`.
 pub fn may_call_all(view: &ClusterView, caller: &Caller, namespace: &str, service: &str) -> bool {
-    let permits =
-        |role: &Role| role.methods.is_empty() && allows(role, Permission::Call, Resource::Service(namespace, service));
+    let on = Resource::Service(namespace, service);
+    let permits = |role: &Role| role.methods.is_empty() && allows_in(&view.registry, role, Permission::Call, on);
     !view.enforces_access
         || caller.credential == Credential::Node
         || groups(view, caller).is_ok_and(|groups| roles(&view.registry, &caller.principal, groups).any(permits))
-        || needs_no_role(view, caller, Resource::Service(namespace, service))
+        || needs_no_role(view, caller, on)
 }
 
 pub(super) fn covers(role: &Role, target: &CallTarget<'_>) -> bool {

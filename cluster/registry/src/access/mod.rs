@@ -33,7 +33,8 @@ pub use metadata::{
 };
 pub use methods::{check_call, check_call_roles, may_call_all};
 pub use pods::{bound_pod, is_open_port, is_open_to, needs_no_role};
-pub use services::to_register;
+use services::allows_in;
+pub use services::{lists_service, to_register};
 pub use token::{Token, is_token, without_secrets};
 pub use trial::{TrialRoles, trial_roles};
 
@@ -176,7 +177,7 @@ fn suggest_grant(registry: &State, who: &str, on: Resource<'_>, permits: impl Fn
 
 /// Whether a principal or one of its groups has a role that allows a request.
 pub(crate) fn may(registry: &State, principal: &str, groups: &[String], wants: Permission, on: Resource<'_>) -> bool {
-    roles(registry, principal, groups).any(|role| allows(role, wants, on))
+    roles(registry, principal, groups).any(|role| allows_in(registry, role, wants, on))
         || (wants == Permission::Serve && services::is_declared_server(registry, principal, on))
 }
 

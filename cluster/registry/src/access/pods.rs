@@ -100,6 +100,31 @@ mod tests {
     }
 
     #[test]
+    fn only_a_role_that_lists_a_port_exactly_calls_the_service_that_it_has_become() {
+        use weft_proto::v1::{Permission, Role};
+        let declaration = ServiceDeclaration { port_names: vec!["tcp:cart.80".into()], ..Default::default() };
+        let record = ServiceRecord {
+            namespace: "shop".into(),
+            name: "http:cart".into(),
+            declaration: Some(declaration),
+            ..Default::default()
+        };
+        let state = State::from_proto(RegistryState { services: vec![record], ..Default::default() }).expect("valid");
+        for (namespace, listed, method, wants, expected) in [
+            ("shop", "tcp:cart.80", None, Permission::Call, true),
+            ("shop", "tcp:cart.80", None, Permission::Serve, false),
+            ("shop", "tcp:cart.80", Some("GET"), Permission::Call, false),
+            ("shop", "tcp:*", None, Permission::Call, false),
+            ("bank", "tcp:cart.80", None, Permission::Call, false),
+        ] {
+            let role = tests::role("caller", &[Permission::Call, Permission::Serve], [&[namespace], &[], &[listed]]);
+            let role = Role { methods: method.into_iter().map(str::to_owned).collect(), ..role };
+            let on = Resource::Service("shop", "http:cart");
+            assert_eq!(super::super::allows_in(&state, &role, wants, on), expected, "{role:?} {wants:?}");
+        }
+    }
+
+    #[test]
     fn only_the_agent_of_a_pod_calls_open_ports_without_a_role() {
         const ACCOUNT: &str = "system:serviceaccount:bank:default";
         let agent = pod(ACCOUNT, Some("teller"), 1);

@@ -5,7 +5,7 @@ use weft_proto::v1::{Permission, Role};
 
 use super::methods::covers;
 use super::services::is_declared_server;
-use super::{GROUP, Resource, allows, covers_all_namespaces, covers_namespace, groups};
+use super::{GROUP, Resource, allows_in, covers_all_namespaces, covers_namespace, groups};
 use crate::policy::CallTarget;
 use crate::registry::State;
 use crate::view::ClusterView;
@@ -44,7 +44,10 @@ impl<'a> TrialRoles<'a> {
                 Resource::Topic(..) | Resource::Service(..) | Resource::Anything => true,
             },
             Permission::Serve if is_declared_server(self.registry, self.principal, on) => true,
-            _ => self.roles.iter().any(|role| allows(role, wants, on) && call.is_none_or(|call| covers(role, call))),
+            _ => self
+                .roles
+                .iter()
+                .any(|role| allows_in(self.registry, role, wants, on) && call.is_none_or(|call| covers(role, call))),
         }
     }
 }

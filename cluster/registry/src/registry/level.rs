@@ -89,6 +89,11 @@ pub(super) fn level_of(command: &Command) -> u32 {
             Feature::PodAgents.level()
         }
         Command::DeclareService(declare)
+            if declare.declaration.iter().any(|it| it.port != 0 || !it.port_names.is_empty()) =>
+        {
+            Feature::UndeclaredPorts.level()
+        }
+        Command::DeclareService(declare)
             if declare.declaration.iter().any(|it| it.has_agents || it.is_permissive || it.is_implicit) =>
         {
             Feature::PodAgents.level()

@@ -7,7 +7,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::access::lists_service;
 use weft_cluster_registry::registry::{Service as RegisteredService, State, names};
 use weft_proto::internal::v1::{
     ConfigureService, DeclareService, InstanceRecord, PutInstance, ServiceDeclaration, ServiceRecord,
@@ -219,9 +221,18 @@ impl DesiredState {
                 *known = Err(fault);
             }
             let routes: Vec<String> = put.grpc_services.into_iter().filter(|name| *name != put.service).collect();
-            let declaration = self.services.entry((put.namespace, put.service)).or_default();
+            let is_at_home = put.namespace == namespace;
+            let name = put.service;
+            let declaration = self.services.entry((put.namespace, name.clone())).or_default();
             declaration.origins.push(origin.to_owned());
             declaration.is_implicit = offer.implicit_port.is_some();
+            if tenancy.registered.supports(Feature::UndeclaredPorts) {
+                declaration.port = offer.implicit_port.unwrap_or_default().unsigned_abs();
+                // A role for one port must not reach the others of a service.
+                let is_only_port = declaration.origins.len() == 1 && is_at_home;
+                let others = offer.port_names.iter().filter(|other| is_only_port && **other != name);
+                declaration.port_names = others.cloned().collect();
+            }
             declaration.routes.extend(routes);
             declaration.aliases.extend(offer.aliases_from(namespace).cloned());
             declaration.servers.extend(offer.servers.iter().cloned());
@@ -321,16 +332,22 @@ impl DesiredState {
     }
 }
 
-/// Returns the part of a withdrawn declaration that must stay until the service's instances are gone. Without it, the open
-/// connections of callers without a role would be revoked.
+/// Returns the part of a withdrawn declaration that must stay.
+///
+/// The open connections of callers without a role would be revoked before the instances are gone, and a role for a short name would
+/// admit the next port that gets it.
 fn remainder(
     current: &ServiceDeclaration,
     service: &RegisteredService,
     registered: &State,
 ) -> Option<ServiceDeclaration> {
     let is_discovered = registered.instances_of(service).all(|instance| instance.metadata.contains_key(ORIGIN));
-    (current.is_permissive && service.instances().len() > 0 && is_discovered)
-        .then(|| ServiceDeclaration { is_permissive: true, ..ServiceDeclaration::default() })
+    let is_permissive = current.is_permissive && service.instances().len() > 0 && is_discovered;
+
+    let ServiceRecord { namespace, name, .. } = service.record();
+    let is_reserved = !is_numbered(name) && registered.roles().any(|role| lists_service(role, namespace, name));
+    let port = if is_reserved { current.port } else { 0 };
+    (is_permissive || port != 0).then(|| ServiceDeclaration { is_permissive, port, ..ServiceDeclaration::default() })
 }
 
 /// Returns the namespaces and hosts of all HTTP routes.

@@ -35,6 +35,8 @@ pub(super) struct ServiceOffer<'a> {
     pub(super) servers: Vec<String>,
     /// The port's number, if no annotation names the service.
     pub(super) implicit_port: Option<i32>,
+    /// The names by which roles can list the port, whichever service it is.
+    pub(super) port_names: Vec<String>,
     /// The annotations that are service settings, or misspellings of those, without the prefix.
     settings: Vec<(&'a str, &'a str)>,
 }
@@ -100,6 +102,7 @@ impl<'a> ServiceOffer<'a> {
                     .map(|account| format!("{SERVICE_ACCOUNT}{namespace}:{account}"))
                     .collect(),
                 implicit_port: None,
+                port_names: if has_agents { registered.tcp_names(name, port) } else { Vec::new() },
                 settings: Vec::new(),
             }
         };
@@ -133,15 +136,7 @@ impl<'a> ServiceOffer<'a> {
             if is_proxied && !is_sticky { suggested_prefix(port) } else { names::TCP }
         };
         for port in &unnamed {
-            let mut chosen = name_with(port, &prefix_of);
-            // Unlike the short name, this one does not depend on the Service's history.
-            let numbered = format!("{}{name}.{}", names::TCP, port.port);
-            if chosen.starts_with(names::TCP)
-                && !is_numbered(&chosen)
-                && registry.prefers_name(namespace, &numbered, &chosen)
-            {
-                chosen = numbered;
-            }
+            let chosen = name_with(port, &prefix_of);
             offers.push(ServiceOffer { implicit_port: Some(port.port), ..offer(vec![chosen], port) });
         }
 

@@ -1,6 +1,7 @@
 //! Names the ports of a Service that no annotation names. Roles refer to these names, so no edit may move one to another port.
 //!
-//! A port is `tcp:store.80`, unless it got the short name `tcp:store` when its Service joined the mesh.
+//! A port is `tcp:store.80`, unless it got the short name `tcp:store` when its Service joined the mesh. While a role lists a short name, it
+//! stays reserved for its port's number, also after its Service is gone.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +9,30 @@ use weft_cluster_registry::registry::{State, names};
 
 use crate::objects::{ServicePort, text};
 
-/// The registered services of one Service's ports. Each has its port's number, unless it still waits for its aliases.
+/// The registered services of one Service's ports. Each has its port's number, unless it is from level 6 and has no aliases yet.
 #[derive(Default)]
 pub(super) struct PortNames<'a>(BTreeMap<&'a str, Option<i32>>);
 
 impl<'a> PortNames<'a> {
     /// Returns the names of all Services, by `namespace/name`.
-    pub(super) fn by_origin(registered: &'a State) -> BTreeMap<&'a str, PortNames<'a>> {
-        let mut all = BTreeMap::<&str, PortNames<'_>>::new();
+    pub(super) fn by_origin(registered: &'a State) -> BTreeMap<String, PortNames<'a>> {
+        let mut all = BTreeMap::<String, PortNames<'_>>::new();
         for record in registered.services_all().map(|service| service.record()) {
-            let Some(declaration) = record.declaration.as_ref().filter(|it| it.is_implicit) else { continue };
-            let port = declaration.aliases.first().and_then(|alias| names::host_and_port(alias));
-            for origin in &declaration.origins {
-                all.entry(origin).or_default().0.insert(&record.name, port.map(|(_, port)| port.into()));
-            }
+            let Some(declaration) = record.declaration.as_ref().filter(|it| it.is_implicit || it.port != 0) else {
+                continue;
+            };
+            let port = match declaration.port {
+                0 => declaration
+                    .aliases
+                    .first()
+                    .and_then(|alias| names::host_and_port(alias))
+                    .map(|(_, port)| port.into()),
+                port => i32::try_from(port).ok(),
+            };
+            let service = record.name.rsplit(':').next().unwrap_or_default();
+            let origin =
+                declaration.origins.first().cloned().unwrap_or_else(|| format!("{}/{service}", record.namespace));
+            all.entry(origin).or_default().0.insert(&record.name, port);
         }
         all
     }
@@ -31,6 +42,16 @@ impl<'a> PortNames<'a> {
         let is_port =
             |(name, holder): &(&&str, &Option<i32>)| name.starts_with(names::TCP) && **holder == Some(port.port);
         self.0.iter().find(is_port).map(|(name, _)| *name)
+    }
+
+    /// Returns the names of a port as a TCP service: the one with its number, and the short one if it has that.
+    pub(super) fn tcp_names(&self, service: &str, port: &ServicePort) -> Vec<String> {
+        let short = format!("{}{service}", names::TCP);
+        let mut names = vec![format!("{short}.{}", port.port)];
+        if self.0.get(short.as_str()) == Some(&Some(port.port)) {
+            names.push(short);
+        }
+        names
     }
 
     /// Returns the name of a port, whose protocol has `prefix`. `is_alone` is true if no other port could get the same short name.

@@ -28,20 +28,13 @@ impl State {
         let calls = |role: &Role, name| allows(role, Permission::Call, Resource::Service(namespace, name));
         let limits_methods = |role: &Role| !role.methods.is_empty() && calls(role, name);
         let has_own_callers = |tcp| {
-            self.service(namespace, tcp).is_some_and(Service::is_closed)
+            self.service(namespace, tcp).is_some_and(|service| service.is_implicit() && service.is_closed())
                 && self.roles().any(|role| calls(role, tcp) && !calls(role, name))
         };
         let mut topics = self.groups_handled_by(name).filter_map(|group| self.topic_by_id(TopicId(group.topic)));
         self.service(namespace, name).is_some_and(is_configured)
             || topics.any(|topic| topic.namespace == namespace)
             || (self.roles().any(limits_methods) && !as_tcp.is_some_and(has_own_callers))
-    }
-
-    /// Returns whether a role needs the name `wanted` for a service, and neither a role nor a setting needs the name `other`.
-    pub fn prefers_name(&self, namespace: &str, wanted: &str, other: &str) -> bool {
-        let calls = |role: &Role, name| allows(role, Permission::Call, Resource::Service(namespace, name));
-        let is_needed = |name, instead_of| self.roles().any(|role| calls(role, name) && !calls(role, instead_of));
-        is_needed(wanted, other) && !is_needed(other, wanted) && !self.needs_requests(namespace, other, None)
     }
 
     /// Fails if relaying a port's bytes would change more than its users have chosen.

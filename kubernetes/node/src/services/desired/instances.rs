@@ -161,10 +161,15 @@ impl DesiredState {
                 has_other_instance: instances().any(|instance| !instance.metadata.contains_key(ORIGIN)),
                 leaving_for: (context.leaving_for)(key),
             };
+            if registered.has_other_instance {
+                wanted.port_names.clear();
+            }
             match self.summaries.get(key).copied().unwrap_or_default().decide(registered, wanted) {
                 Membership::Outside if wanted.is_implicit => drop(dropped.insert(key.clone())),
                 Membership::Leaving => drop(self.leaving.insert(key.clone())),
-                Membership::Inside if wanted.is_implicit && registered.declaration.is_none() => {
+                Membership::Inside
+                    if wanted.is_implicit && registered.declaration.is_none_or(|it| it.origins.is_empty()) =>
+                {
                     wanted.aliases.clear();
                     self.renaming.extend(wanted.origins.iter().cloned());
                     self.awaits_instances = true;

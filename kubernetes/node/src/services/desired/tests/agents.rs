@@ -374,25 +374,49 @@ fn a_role_with_methods_locks_out_no_caller_of_a_closed_tcp_port() {
 }
 
 #[test]
-fn a_role_can_name_the_only_port_by_its_number() {
+fn a_role_keeps_its_port_through_every_change_of_the_service() {
+    use weft_cluster_registry::access::lists_service;
     use weft_proto::v1::{Permission, Role};
-    for (called, expected) in [("tcp:cart.81", "tcp:cart.81"), ("tcp:cart.81 tcp:cart", "tcp:cart"), ("*", "tcp:cart")]
-    {
-        let mut shop = Shop::new();
-        shop.at_level_7(|_| {});
-        shop.services = vec![service("cart", json!({}), json!([{"name": "web", "port": 81}]))];
-        shop.start_announced(1, true);
-        shop.select(&[(1, READY)]);
-        let role = |(index, service): (usize, &str)| Role {
-            name: format!("caller{index}"),
+    // Each version of the Service lists its ports. `=` annotates one as HTTP, and `-` deletes the Service.
+    for (called, versions, expected) in [
+        ("tcp:cart", "80, -, 90", ""),
+        ("tcp:cart", "80, -, 90 80", "80"),
+        ("tcp:cart", "80, 90, -, 90, 90 80", "80"),
+        ("tcp:cart", "80, 90 80=", "80"),
+        ("tcp:cart", "80, 90 80=, 90 80", "80"),
+        ("tcp:cart", "80, 90= 80=", ""),
+        ("tcp:cart.80", "80", "80"),
+        ("tcp:cart.80", "80, -, 90 80=", "80"),
+    ] {
+        let role = Role {
+            name: "caller".into(),
             allows: vec![Permission::Call.into()],
             namespaces: vec!["shop".into()],
-            services: vec![service.into()],
+            services: vec![called.into()],
             ..Role::default()
         };
-        shop.at_level_7(|state| state.roles.extend(called.split(' ').enumerate().map(role)));
-        shop.select(&[(1, READY)]);
-        assert_eq!(shop.name_at("cart:81"), expected, "{called}");
+        let mut shop = Shop::new();
+        shop.at_level_7(|state| state.roles.push(role.clone()));
+        shop.start_announced(1, true);
+        for version in versions.split(", ") {
+            let numbers = version.split(' ').filter_map(|port| port.trim_end_matches('=').parse::<u16>().ok());
+            let ports = Value::from_iter(numbers.map(|port| json!({"name": format!("p{port}"), "port": port})));
+            let declared = version.split(' ').filter(|port| port.ends_with('=')).map(|port| format!("{port}http:shop"));
+            let annotations = json!({"weft.dev/ports": Vec::from_iter(declared).join(",")});
+            let endpoint = json!({"addresses": ["10.1.0.1"], "targetRef": {"kind": "Pod", "name": "p1"}});
+            let mut slice = EndpointSlice::clone(&slice("cart", "IPv4", json!([endpoint])));
+            slice.ports = serde_json::from_value(ports.clone()).expect("ports");
+            shop.slices = vec![Arc::new(slice)];
+            shop.services = if version == "-" { Vec::new() } else { vec![service("cart", annotations, ports)] };
+            assert!((0..6).any(|_| shop.reconcile() == 0), "{versions}: the registry keeps changing");
+        }
+
+        let is_admitted = |port: &&str| {
+            let Some(service) = shop.state.service_at("shop", &format!("cart:{port}")) else { return false };
+            let others = service.record().declaration.iter().flat_map(|declaration| &declaration.port_names);
+            others.chain([&service.record().name]).any(|name| lists_service(&role, "shop", name))
+        };
+        assert_eq!(String::from_iter(["80", "90"].into_iter().filter(is_admitted)), expected, "{called}: {versions}");
     }
 }
 
