@@ -200,6 +200,10 @@ impl HttpRouter {
             let is_public = text(request.headers(), &DESTINATION) == PUBLIC_ROUTES;
             let result = match proxy.find(request.method(), request.uri(), request.headers()).await {
                 Ok(Some(found)) => proxy.forward(found, request, &forwarding).await,
+                Ok(None) if request.method() == Method::CONNECT && request.uri().path().is_empty() => {
+                    let message = "nodes do not proxy CONNECT: serve the port as a TCP service";
+                    Err(Problem::from_http_status(StatusCode::NOT_IMPLEMENTED, message))
+                }
                 Ok(None) if is_public => Err(Problem::from_http_status(StatusCode::NOT_FOUND, "no public route")),
                 Ok(None) => {
                     let Ok(response) = routes.clone().oneshot(request).await;

@@ -1,15 +1,13 @@
 //! Removes the headers that apply to one connection only. Source: RFC 9110 §7.6.1.
 
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, EXPECT, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING,
-    UPGRADE,
+    CONNECTION, CONTENT_LENGTH, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The headers of one connection, and those that address a proxy.
-static HOP_BY_HOP: [HeaderName; 9] = [
+static HOP_BY_HOP: [HeaderName; 8] = [
     CONNECTION,
-    EXPECT,
     TE,
     TRANSFER_ENCODING,
     UPGRADE,
@@ -25,7 +23,7 @@ const KEPT: [HeaderName; 2] = [HOST, TRAILER];
 /// protocols. Leaves at most one `content-length`.
 pub fn strip_hop_by_hop(headers: &mut HeaderMap, switches: bool) {
     // One pass over the names is cheaper than a lookup for each header that a message rarely has.
-    let mut is_present = [false; 9];
+    let mut is_present = [false; 8];
     for name in headers.keys().filter(|name| may_be_hop_by_hop(name)) {
         if let Some(index) = HOP_BY_HOP.iter().position(|known| known == name) {
             is_present[index] = true;
@@ -63,10 +61,7 @@ pub fn strip_hop_by_hop(headers: &mut HeaderMap, switches: bool) {
 
 /// Rules out most names by their first bytes.
 fn may_be_hop_by_hop(name: &HeaderName) -> bool {
-    matches!(
-        name.as_str().as_bytes(),
-        [b'c', b'o', b'n', b'n', ..] | [b'u', b'p', ..] | [b'e' | b'k' | b'p' | b't', ..]
-    )
+    matches!(name.as_str().as_bytes(), [b'c', b'o', b'n', b'n', ..] | [b'u', b'p', ..] | [b'k' | b'p' | b't', ..])
 }
 
 /// HTTP/1.1 tolerates a repeated length (RFC 9110 §8.6), but HTTP/2 clients and many servers reject it.

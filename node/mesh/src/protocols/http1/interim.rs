@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use weft_net::http1::InterimResponses;
 
 use super::pool::Http1Pool;
@@ -17,6 +17,10 @@ pub(super) fn subscribe(request: &mut Request<()>) -> InterimResponses {
     let queue = InterimResponses::default();
     let producer = queue.clone();
     hyper::ext::on_informational(request, move |received| {
+        // The client's node has answered `Expect` itself, when it began to read the body.
+        if received.status() == StatusCode::CONTINUE {
+            return;
+        }
         let mut response = Response::new(());
         *response.status_mut() = received.status();
         *response.headers_mut() = received.headers().clone();

@@ -59,7 +59,7 @@ async fn statuses(node: &MeshTestNode<Http1Pool>, body: Bytes) -> Vec<u16> {
 
 #[tokio::test]
 async fn interim_responses_cross_links() {
-    const RESPONSES: &str = "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n\
+    const RESPONSES: &str = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n\
                              HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
     let (net, near, far) = pair::<Http1Pool>(2).await;
     serve_bytes(&net, RESPONSES);
@@ -68,6 +68,13 @@ async fn interim_responses_cross_links() {
         assert_eq!(statuses(&far, body.clone()).await, [102, 103, 200]);
         assert_eq!(statuses(&near, body).await, [102, 103, 200]);
     }
+}
+
+#[test]
+fn an_expectation_is_forwarded() {
+    let mut headers = http::HeaderMap::from_iter([(http::header::EXPECT, HeaderValue::from_static("100-continue"))]);
+    crate::strip_hop_by_hop(&mut headers, false);
+    assert_eq!(headers.len(), 1);
 }
 
 #[test]
