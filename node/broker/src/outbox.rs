@@ -28,13 +28,13 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::v1::Event;
 use weft_registry::RegistryHandle;
-use weft_shard::ShardManager;
+use weft_shard::{LastBatch, ShardManager};
 
 use crate::forward::Forwarder;
 use obstacles::{Obstacle, Obstacles};
 
 /// The number of a shard's records that one turn handles.
-const RECORDS_PER_TURN: usize = 256;
+const RECORDS_PER_TURN: usize = 512;
 /// The timeout of a registry change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before the next turn while all records are postponed, or the shard does not commit.
@@ -153,11 +153,11 @@ impl OutboxRelay {
     }
 
     /// Returns a record's event and the epoch that stored it, or `None` if its topic has deleted it.
-    async fn event(&self, shard: ShardId, record: &OutboxRecord) -> Result<Option<(u64, Event)>> {
+    async fn event(&self, shard: ShardId, record: &OutboxRecord, last: &mut LastBatch) -> Result<Option<(u64, Event)>> {
         let partition = PartitionId { topic: TopicId(record.topic), index: record.partition };
         let stored = match &record.event {
             Some(redriven) => Some((0, redriven.clone())),
-            None => self.shards.event(shard, partition, record.offset).await.context("cannot read the event")?,
+            None => self.shards.event(shard, partition, record.offset, last).await.context("cannot read the event")?,
         };
         Ok(stored.map(|(epoch, mut bytes)| {
             // Earlier releases stored records without checking that they are events.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
-use weft_batch::{Batch, BatchError};
+use weft_batch::{Batch, BatchError, Header};
 use weft_cluster_base::ids::{PartitionId, ShardId};
 use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{OutboxRecord, OutboxRoute, OutboxSent};
@@ -14,6 +14,22 @@ use weft_proto::v1::Error;
 use super::ShardManager;
 use super::queue::{OutboxProgress, Work};
 use super::replica::ShardReplica;
+
+/// The batch that was read last. Its next events usually follow in the outbox.
+#[derive(Default)]
+pub struct LastBatch {
+    partition: Option<PartitionId>,
+    base_offset: u64,
+    epoch: u64,
+    records: Vec<Bytes>,
+}
+
+impl LastBatch {
+    fn event(&self, partition: PartitionId, offset: u64) -> Option<(u64, Bytes)> {
+        let record = self.records.get(usize::try_from(offset.checked_sub(self.base_offset)?).ok()?)?;
+        (self.partition == Some(partition)).then(|| (self.epoch, record.clone()))
+    }
+}
 
 impl ShardManager {
     /// Changes when an outbox of this node may have something to send.
@@ -66,19 +82,32 @@ impl ShardManager {
     /// # Errors
     ///
     /// `NotFound` if the partition is not on this node or ends before the offset, or a disk error.
-    pub async fn event(&self, shard: ShardId, partition: PartitionId, offset: u64) -> io::Result<Option<(u64, Bytes)>> {
+    pub async fn event(
+        &self,
+        shard: ShardId,
+        partition: PartitionId,
+        offset: u64,
+        last: &mut LastBatch,
+    ) -> io::Result<Option<(u64, Bytes)>> {
         let not_there =
             || io::Error::new(io::ErrorKind::NotFound, format!("no event at offset {offset} of {partition}"));
         let replica = self.replica(shard).ok_or_else(not_there)?;
         if replica.state().shard.deleted_end(partition, offset).is_some() {
             return Ok(None);
         }
+        if let Some(event) = last.event(partition, offset) {
+            return Ok(Some(event));
+        }
+
         let batch = replica.read(partition, offset, 1).await?.into_iter().next().ok_or_else(not_there)?;
         let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
         let batch = Batch::parse(batch).map_err(damaged)?;
-        let Some(index) = offset.checked_sub(batch.header().base_offset) else { return Ok(None) };
-        let mut records = batch.records().map_err(damaged)?;
-        let record = usize::try_from(index).ok().and_then(|index| records.nth(index)).ok_or_else(not_there)?;
-        Ok(Some((batch.header().term, record.1)))
+        let Header { base_offset, term, .. } = *batch.header();
+        if offset < base_offset {
+            return Ok(None);
+        }
+        let records = batch.records().map_err(damaged)?.map(|(_, record)| record).collect();
+        *last = LastBatch { partition: Some(partition), base_offset, epoch: term, records };
+        last.event(partition, offset).map(Some).ok_or_else(not_there)
     }
 }

@@ -17,7 +17,7 @@ use crate::subscriber::StartAt;
 /// Maximum number of offset ranges in one request.
 const RANGES_MAX: usize = 4_096;
 /// The number of events, and the bytes of their data, that one request retries. The node reads each of them.
-const RETRIES_MAX: usize = 128;
+const RETRIES_MAX: usize = 1_000;
 const RETRY_BYTES_MAX: usize = 8 << 20;
 /// How long to poll for a partition's cursor, and the polling interval.
 const CURSOR_TIMEOUT: Duration = Duration::from_secs(10);

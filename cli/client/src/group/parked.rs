@@ -53,7 +53,13 @@ async fn matching(client: &Client, topic: &str, group: &str, filter: Option<&str
 
 /// Returns the parked events that the arguments select.
 async fn chosen(client: &Client, which: &ParkedEvents) -> Result<Parked, Failure> {
-    let mut parked = matching(client, &which.topic, &which.group, which.filter.as_deref()).await?;
+    let filter = match (&which.filter, &which.events[..]) {
+        (None, [(_, first, last)]) if first == last && !which.all => {
+            Some(format!("header.{} = {first}", weft_batch::parked::OFFSET))
+        }
+        (filter, _) => filter.clone(),
+    };
+    let mut parked = matching(client, &which.topic, &which.group, filter.as_deref()).await?;
     let within = |event: &ParkedEvent, (partition, first, last): (u32, u64, u64)| {
         event.partition == partition && (first..=last).contains(&event.offset)
     };

@@ -1,10 +1,9 @@
 //! Publishes routed outbox records under their sequence numbers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use prost::Message;
 use tokio::time::Instant;
 use weft_batch::{EVENT_BYTES_MAX, Envelope, Limits, Packer, key_hash, type_hash};
@@ -13,6 +12,7 @@ use weft_cluster_events::shard::{PRODUCER_BATCHES_KEPT, parked, producer};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureTopic, OutboxPlace, OutboxRecord, OutboxRoute};
 use weft_proto::v1::{Ack, ErrorCode};
+use weft_shard::LastBatch;
 
 use super::obstacles::{Obstacle, Obstacles};
 use super::{OutboxRelay, destination_bytes_max, to_anyhow};
@@ -32,6 +32,40 @@ fn partition_of(record: &OutboxRecord) -> PartitionId {
     PartitionId { topic: TopicId(place.topic), index: place.partition }
 }
 
+/// The copy of an event.
+struct DeadLetter {
+    envelope: Envelope,
+    encoded: Vec<u8>,
+    time_ms: i64,
+}
+
+/// The copies of records with consecutive numbers at one partition.
+struct CopyBatch {
+    packer: Packer,
+    /// At least one.
+    records: Vec<OutboxRecord>,
+}
+
+impl CopyBatch {
+    fn new(limits: Limits, record: &OutboxRecord, copy: &DeadLetter) -> CopyBatch {
+        let mut batch = CopyBatch { packer: Packer::new(limits), records: Vec::new() };
+        assert!(batch.push(record, copy), "an empty batch takes an event of any size");
+        batch
+    }
+
+    /// Returns false if the batch is full.
+    fn push(&mut self, record: &OutboxRecord, copy: &DeadLetter) -> bool {
+        let fits = self.packer.push_record(copy.envelope, &copy.encoded, copy.time_ms).is_ok();
+        self.records.extend(fits.then(|| record.clone()));
+        fits
+    }
+
+    fn is_followed_by(&self, record: &OutboxRecord) -> bool {
+        let first = place_of(&self.records[0]);
+        place_of(record) == OutboxPlace { sequence: first.sequence + self.records.len() as u64, ..first }
+    }
+}
+
 impl OutboxRelay {
     /// Publishes records, and deletes those that are stored.
     pub(super) async fn publish(
@@ -45,31 +79,42 @@ impl OutboxRelay {
 
         let mut gaps = BTreeSet::new();
         let mut failed = BTreeSet::new();
+        let mut uncertain = BTreeSet::new();
         while !publisher.is_idle() {
-            for (record, outcome) in publisher.next_results().await {
-                let partition = partition_of(&record);
+            for (mut records, outcome) in publisher.next_results().await {
+                let partition = partition_of(&records[0]);
                 match outcome.map_err(|error| (error.code(), error)) {
-                    // FAILED_PRECONDITION: it was stored earlier, and the partition no longer has its receipt.
-                    Ok(_) | Err((ErrorCode::FailedPrecondition, _)) => {
-                        self.metrics.published.inc();
-                        obstacles.remove(Obstacle::Record(record.id));
-                        if !failed.contains(&partition) {
-                            obstacles.remove(Obstacle::shared_by(&record));
-                        }
-                        finished.push(record.id);
+                    Ok(_) => {}
+                    // The first was stored earlier, but maybe in a shorter batch. The next turn sends the others again.
+                    Err((ErrorCode::FailedPrecondition, _)) => {
+                        uncertain.extend((records.len() > 1).then_some(partition));
+                        records.truncate(1);
                     }
-                    Err((ErrorCode::SequenceGap | ErrorCode::ProducerFenced, _)) => drop(gaps.insert(partition)),
+                    Err((ErrorCode::SequenceGap | ErrorCode::ProducerFenced, _)) => {
+                        gaps.insert(partition);
+                        continue;
+                    }
                     Err((_, error)) => {
+                        uncertain.insert(partition);
                         failed.insert(partition);
-                        obstacles.add(Obstacle::shared_by(&record), &record, &to_anyhow(error));
+                        obstacles.add(Obstacle::shared_by(&records[0]), &records[0], &to_anyhow(error));
+                        continue;
                     }
+                }
+                for record in records {
+                    self.metrics.published.inc();
+                    obstacles.remove(Obstacle::Record(record.id));
+                    if !failed.contains(&partition) {
+                        obstacles.remove(Obstacle::shared_by(&record));
+                    }
+                    finished.push(record.id);
                 }
             }
         }
 
-        // A publish that failed may still be stored, and would be stored again under a new number.
+        // A record that may be stored would be stored again under a new number.
         let routes: Vec<_> =
-            gaps.difference(&failed).map(|partition| self.renumber(shard, *partition, obstacles)).collect();
+            gaps.difference(&uncertain).map(|partition| self.renumber(shard, *partition, obstacles)).collect();
         if routes.is_empty() && finished.is_empty() {
             return Ok(());
         }
@@ -77,42 +122,66 @@ impl OutboxRelay {
     }
 
     /// Queues the copies of consecutive records for each partition. Returns the records whose events no longer exist.
-    async fn enqueue(
+    pub(super) async fn enqueue(
         &self,
         shard: ShardId,
         mut records: Vec<OutboxRecord>,
-        publisher: &mut BatchPublisher<OutboxRecord>,
+        publisher: &mut BatchPublisher<Vec<OutboxRecord>>,
         obstacles: &mut Obstacles<'_>,
     ) -> Vec<u64> {
         records.sort_by_key(|record| (partition_of(record), place_of(record).epoch, place_of(record).sequence));
-        let mut next_sequence = BTreeMap::new();
-        let mut copies = Vec::new();
-        let mut bytes = 0;
+        let mut batches = Vec::new();
         let mut deleted = Vec::new();
-        for record in records {
-            let partition = partition_of(&record);
-            let sequence = place_of(&record).sequence;
-            let (next, count) = next_sequence.get(&partition).copied().unwrap_or((sequence, 0));
-            // A partition recognizes only a producer's most recent batches as duplicates.
-            if sequence != next || count == PRODUCER_BATCHES_KEPT || bytes >= TURN_BYTES_MAX {
-                continue;
-            }
-            // Omitting a record causes a sequence gap, after which the others are renumbered.
-            match self.pack(shard, &record).await {
-                Ok(Some(packed)) => {
-                    next_sequence.insert(partition, (sequence + 1, count + 1));
-                    bytes += packed.len();
-                    copies.push((packed, record));
+        let mut last = LastBatch::default();
+        let mut bytes = 0;
+        for records in records.chunk_by(|one, other| partition_of(one) == partition_of(other)) {
+            let mut own: Vec<CopyBatch> = Vec::new();
+            for record in records {
+                let follows = own.last().is_none_or(|batch| batch.is_followed_by(record));
+                if !follows || bytes >= TURN_BYTES_MAX {
+                    break;
                 }
-                Ok(None) => deleted.push(record.id),
-                Err(error) => obstacles.add(Obstacle::Record(record.id), &record, &error),
+                // Omitting a record causes a sequence gap, after which the others are renumbered.
+                let copy = match self.copy(shard, record, &mut last).await {
+                    Ok(Some(copy)) => copy,
+                    Ok(None) => {
+                        deleted.push(record.id);
+                        continue;
+                    }
+                    Err(error) => {
+                        obstacles.add(Obstacle::Record(record.id), record, &error);
+                        continue;
+                    }
+                };
+                bytes += copy.encoded.len();
+                if !own.last_mut().is_some_and(|batch| batch.push(record, &copy)) {
+                    // A partition recognizes only a producer's most recent batches as duplicates.
+                    if own.len() == PRODUCER_BATCHES_KEPT {
+                        break;
+                    }
+                    own.push(CopyBatch::new(self.limits(record), record, &copy));
+                }
             }
+            batches.extend(own);
         }
+
         let deadline = Instant::now() + PUBLISH_TIMEOUT;
-        for (packed, record) in copies {
-            publisher.push(partition_of(&record), packed, Ack::Committed, deadline, record);
+        for CopyBatch { mut packer, records } in batches {
+            let place = place_of(&records[0]);
+            match packer.finish(Some((place.topic, place.partition)), Some(producer(shard, &place))) {
+                Ok(packed) => publisher.push(partition_of(&records[0]), packed, Ack::Committed, deadline, records),
+                Err(error) => obstacles.add(Obstacle::Record(records[0].id), &records[0], &error.into()),
+            }
         }
         deleted
+    }
+
+    fn limits(&self, record: &OutboxRecord) -> Limits {
+        let registry = self.forward.view().registry.clone();
+        match registry.topic_by_id(partition_of(record).topic) {
+            Some(topic) if !registry.needs_ids_alone(topic) => Limits::default(),
+            _ => Limits { batch_events: 1, ..Limits::default() },
+        }
     }
 
     /// Assigns new numbers to all records for a partition. Those that cannot be published come last, so that they block no others.
@@ -124,9 +193,9 @@ impl OutboxRelay {
         OutboxRoute { ids, topic: partition.topic.0, partition: partition.index, restart: true }
     }
 
-    /// Returns the batch with a record's copy, or `None` if the event's topic has deleted it.
-    async fn pack(&self, shard: ShardId, record: &OutboxRecord) -> Result<Option<Bytes>> {
-        let Some((epoch, event)) = self.event(shard, record).await? else { return Ok(None) };
+    /// Returns a record's copy, or `None` if the event's topic has deleted it.
+    async fn copy(&self, shard: ShardId, record: &OutboxRecord, last: &mut LastBatch) -> Result<Option<DeadLetter>> {
+        let Some((epoch, event)) = self.event(shard, record, last).await? else { return Ok(None) };
         let registry = self.forward.view().registry.clone();
         let topic = registry.topic_by_id(TopicId(record.topic)).map(|topic| topic.name.clone());
         let group = registry.group_by_id(GroupId(record.group)).map(|group| group.name.clone());
@@ -138,9 +207,7 @@ impl OutboxRelay {
         // The limits are not checked again, because earlier releases stored events that exceed them.
         let envelope =
             Envelope { key_hash: key_hash(&copy.key), type_hash: type_hash(&copy.r#type), ..Envelope::default() };
-        let mut packer = Packer::new(Limits::default());
-        packer.push_record(envelope, &encoded, copy.time_ms)?;
-        Ok(Some(packer.finish(Some((place.topic, place.partition)), Some(producer(shard, &place)))?))
+        Ok(Some(DeadLetter { envelope, encoded, time_ms: copy.time_ms }))
     }
 
     /// Raises a dead-letter topic's `event_bytes_max` if a copy needs it.

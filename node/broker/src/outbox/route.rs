@@ -11,6 +11,7 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{CreateGroup, CreateTopic, GroupRecord, OutboxRecord, OutboxRoute, TopicRecord};
 use weft_proto::v1::StartAt;
+use weft_shard::LastBatch;
 
 use super::obstacles::{Obstacle, Obstacles};
 use super::{OutboxRelay, destination_bytes_max, to_anyhow};
@@ -27,6 +28,7 @@ impl OutboxRelay {
     ) -> Result<()> {
         let mut routes = BTreeMap::<(u32, u32), Vec<u64>>::new();
         let mut destinations = BTreeMap::new();
+        let mut last = LastBatch::default();
         for record in records {
             let destination = match destinations.entry(record.group) {
                 Entry::Occupied(known) => known.into_mut(),
@@ -40,7 +42,7 @@ impl OutboxRelay {
                 }
             };
             obstacles.remove(Obstacle::shared_by(&record));
-            match self.event(shard, &record).await {
+            match self.event(shard, &record, &mut last).await {
                 Ok(Some((_, event))) => {
                     let partition = match event.key.is_empty() {
                         true => u32::try_from(record.offset % u64::from(topic.partitions)).unwrap_or(0),

@@ -45,6 +45,7 @@ async fn park(node: &TestNode, topic: TopicId, count: u64) {
         live_from: None,
         shared: false,
         deletions_from: Default::default(),
+        key_hash: None,
         name: String::new(),
     });
     let mut parked = 0;
@@ -91,9 +92,59 @@ async fn events_at_and_beyond_the_limits_reach_a_topic_with_a_lower_limit() {
     }
     for (offset, event) in (0..).zip(events) {
         let batch = node.forward.read(&caller, destination, offset, TIMEOUT).await.expect("the leader responds");
-        let copy = batch.expect("it is retained").decode(0).expect("it is an event");
+        let batch = batch.expect("it is retained");
+        let copy = batch.decode((offset - batch.header().base_offset) as u32).expect("it is an event");
         assert_eq!(copy.headers[parked::OFFSET], offset.to_string());
         assert!(parked::content(copy) == event, "copy {offset} differs");
     }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_resend_with_other_batch_boundaries_stores_each_copy_once() {
+    let node = node(&MemoryDisk::default()).await;
+    let caller = Caller::anonymous();
+    let source = create_topic(&node, "t".into(), 1_000).await;
+    let name = dead_letter_topic("t", &GroupRecord { name: "g".into(), ..GroupRecord::default() });
+    let destination = create_topic(&node, name, 100_000).await;
+    for _ in 0..150 {
+        publish(&node, source, &Event { time_ms: 1, ..Event::default() }).await;
+    }
+    park(&node, source.topic, 150).await;
+
+    let relay = OutboxRelay {
+        shards: node.shards_and_links().0,
+        forward: node.forward.clone(),
+        registry: node.registry.clone(),
+        caller: Caller::node("n1"),
+        metrics: OutboxMetrics::default(),
+    };
+    let shard = node.forward.view().shard_of(source).expect("the cluster has shards");
+    let records = || relay.shards.outbox(shard, usize::MAX, |_| true).unwrap_or_default();
+    let began = Instant::now();
+    while records().len() < 150 {
+        assert!(began.elapsed() < TIMEOUT, "the events are not parked");
+        sleep(Duration::from_millis(20)).await;
+    }
+    let mut obstacles = Obstacles::new(&relay, shard);
+    relay.turn(shard, records(), &mut obstacles).await.expect("they are routed");
+    // An earlier leader stores three copies, and fails before it deletes their records.
+    let mut publisher = node.forward.publisher(Caller::node("n1")).keeping_duplicates();
+    relay.enqueue(shard, records()[..3].to_vec(), &mut publisher, &mut obstacles).await;
+    publisher.next_results().await.remove(0).1.expect("they are stored");
+    timeout(TIMEOUT, relay.drain(shard)).await.expect("the outbox drains");
+
+    let mut origins = Vec::new();
+    let mut batches = 0;
+    let end = node.forward.stats(&caller, &[destination], None, TIMEOUT).await[0].end_offset;
+    while (origins.len() as u64) < end {
+        let batch = node.forward.read(&caller, destination, origins.len() as u64, TIMEOUT).await;
+        let batch = batch.expect("the leader responds").expect("it is retained");
+        let copies = (0..batch.count()).map(|index| batch.decode(index).expect("it is an event"));
+        origins.extend(copies.map(|copy| copy.headers[parked::OFFSET].clone()));
+        batches += 1;
+    }
+    assert_eq!(origins, Vec::from_iter((0..150).map(|offset| offset.to_string())));
+    assert!(batches < 10, "{batches} batches");
     node.stop().await;
 }

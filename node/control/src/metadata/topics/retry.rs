@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures::future::join_all;
 use prost::Message;
 use weft_api::{checks, error};
 use weft_batch::parked;
@@ -25,6 +26,8 @@ use super::{CHANGE_TIMEOUT, PartitionOwners, Stats, TopicAdmin};
 const EVENTS_MAX: usize = 1_000;
 /// The bytes of copies that are collected before they are sent to their leaders.
 const COLLECTED_BYTES_MAX: usize = 256 << 10;
+/// The bytes of batches that are kept for each topic. The copies in one partition can come from all partitions in turn.
+const CACHED_BYTES_MAX: usize = 4 << 20;
 
 /// A partition and an offset.
 type Position = (u32, u64);
@@ -35,8 +38,9 @@ struct EventReader<'a> {
     caller: &'a Caller,
     topic: &'a TopicRecord,
     stats: Stats,
-    /// The records of the batch that was read last.
+    /// The records of the batches that were read last.
     cached: BTreeMap<Position, Bytes>,
+    cached_bytes: usize,
 }
 
 impl EventReader<'_> {
@@ -54,7 +58,12 @@ impl EventReader<'_> {
         {
             let records = batch.records().map_err(|error| rejections::corrupt(error.to_string()))?;
             let first = batch.header().base_offset;
-            self.cached = records.map(|(position, record)| ((index, first + u64::from(position)), record)).collect();
+            if self.cached_bytes > CACHED_BYTES_MAX {
+                self.cached.clear();
+                self.cached_bytes = 0;
+            }
+            self.cached_bytes += batch.plain_len();
+            self.cached.extend(records.map(|(position, record)| ((index, first + u64::from(position)), record)));
         }
         Ok(self.cached.get(&(index, offset)).and_then(|record| Event::decode(record.clone()).ok()))
     }
@@ -91,7 +100,8 @@ impl TopicAdmin {
         let positions = positions(request)?;
 
         let owners = &*self.owners;
-        let reader = |topic, stats| EventReader { owners, caller, topic, stats, cached: BTreeMap::new() };
+        let reader =
+            |topic, stats| EventReader { owners, caller, topic, stats, cached: BTreeMap::new(), cached_bytes: 0 };
         let mut retry = ParkedRetry {
             group,
             list,
@@ -188,20 +198,26 @@ impl ParkedRetry<'_> {
     async fn flush(&mut self) -> Result<(), Error> {
         let EventReader { owners, caller, .. } = self.originals;
         self.collected_bytes = 0;
+        let mut handovers = Vec::new();
         for ((partition, _), (request, positions)) in std::mem::take(&mut self.collected) {
-            owners.settle(caller, self.originals.partition(partition), request, CHANGE_TIMEOUT).await?;
-            self.retried += positions.len() as u64;
+            let settled = owners.settle(caller, self.originals.partition(partition), request, CHANGE_TIMEOUT);
+            handovers.push(async move { settled.await.map(|_| positions) });
+        }
 
-            let mut skips = BTreeMap::new();
-            for (partition, offset) in positions {
+        let mut failure = None;
+        let mut skips = BTreeMap::new();
+        for handover in join_all(handovers).await {
+            for (partition, offset) in handover.map_err(|error| failure = Some(error)).unwrap_or_default() {
                 let skip = skips.entry(partition).or_insert_with(|| settle(self.list, partition, Settlement::Skip));
                 skip.ranges.push(AckedRange { first: offset, last: offset });
-            }
-            for (partition, skip) in skips {
-                owners.settle(caller, self.copies.partition(partition), skip, CHANGE_TIMEOUT).await?;
+                self.retried += 1;
             }
         }
-        Ok(())
+        let skips = skips
+            .into_iter()
+            .map(|(index, skip)| owners.settle(caller, self.copies.partition(index), skip, CHANGE_TIMEOUT));
+        let skipped = join_all(Vec::from_iter(skips)).await;
+        failure.or(skipped.into_iter().find_map(Result::err)).map_or(Ok(()), Err)
     }
 }
 
