@@ -39,7 +39,7 @@ func (kv *KeyValue) WithTTL(ttl time.Duration) *KeyValue {
 
 // Get returns the latest value of a key, or [ErrNotFound]. It reflects every write that completed before the call.
 func (kv *KeyValue) Get(ctx context.Context, key string) (Entry, error) {
-	response, err := kv.lookUp(ctx, key)
+	response, err := kv.lookUp(ctx, key, 0)
 	if err != nil {
 		return Entry{}, err
 	}
@@ -83,7 +83,7 @@ func (kv *KeyValue) CompareAndDelete(ctx context.Context, key string, offset uin
 // has yielded, and watch again.
 func (kv *KeyValue) Watch(ctx context.Context, key string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		response, err := kv.lookUp(ctx, key)
+		response, err := kv.lookUp(ctx, key, 0)
 		if err != nil {
 			yield(Entry{}, err)
 			return
@@ -96,7 +96,7 @@ func (kv *KeyValue) Watch(ctx context.Context, key string) iter.Seq2[Entry, erro
 			c.open.TopicId = response.TopicId
 			maps.Copy(c.open.Offsets, response.EndOffsets)
 		}
-		for entry, err := range kv.changes(ctx, start, sameTopic) {
+		for entry, err := range kv.changes(ctx, key, start, sameTopic) {
 			if (err != nil || entry.Key == key) && !yield(entry, err) {
 				return
 			}
@@ -106,11 +106,12 @@ func (kv *KeyValue) Watch(ctx context.Context, key string) iter.Seq2[Entry, erro
 
 // WatchAll iterates over the retained history of all keys, and each later change. It fails like [KeyValue.Watch].
 func (kv *KeyValue) WatchAll(ctx context.Context) iter.Seq2[Entry, error] {
-	return kv.changes(ctx, FromEarliest())
+	return kv.changes(ctx, "", FromEarliest())
 }
 
-func (kv *KeyValue) changes(ctx context.Context, options ...ObserverOption) iter.Seq2[Entry, error] {
-	options = append(options, func(c *observerConfig) { c.open.Watch = &weftv1.Watch{} })
+// changes may omit other keys than a non-empty key.
+func (kv *KeyValue) changes(ctx context.Context, key string, options ...ObserverOption) iter.Seq2[Entry, error] {
+	options = append(options, func(c *observerConfig) { c.open.Watch = &weftv1.Watch{Key: []byte(key)} })
 	return func(yield func(Entry, error) bool) {
 		for record, err := range kv.client.Observe(ctx, kv.topic, options...) {
 			if err != nil {
@@ -122,8 +123,9 @@ func (kv *KeyValue) changes(ctx context.Context, options ...ObserverOption) iter
 	}
 }
 
-func (kv *KeyValue) lookUp(ctx context.Context, key string) (*weftv1.GetKeyResponse, error) {
-	request := &weftv1.GetKeyRequest{Topic: kv.topic, Namespace: kv.client.config.namespace, Key: []byte(key)}
+// lookUp waits for up to waitMs while the key has a value.
+func (kv *KeyValue) lookUp(ctx context.Context, key string, waitMs uint32) (*weftv1.GetKeyResponse, error) {
+	request := &weftv1.GetKeyRequest{Topic: kv.topic, Namespace: kv.client.config.namespace, Key: []byte(key), WaitAbsentMs: waitMs}
 	return weftv1.NewEventsClient(kv.client.idempotent()).GetKey(ctx, request)
 }
 

@@ -14,6 +14,8 @@ import (
 const (
 	lockIDHeader   = "weft-lock-id"
 	lockRetryDelay = 100 * time.Millisecond
+	// lockWaitMs is how long a node holds the lookup of a locked key.
+	lockWaitMs = 1000
 )
 
 // LockOption configures [KeyValue.Lock] and [KeyValue.TryLock].
@@ -27,7 +29,7 @@ func WithLockHolder(holder string) LockOption { return func(l *Lock) { l.event.D
 
 // lockStore is the part of [KeyValue] that a lock uses.
 type lockStore interface {
-	lookUp(ctx context.Context, key string) (*weftv1.GetKeyResponse, error)
+	lookUp(ctx context.Context, key string, waitMs uint32) (*weftv1.GetKeyResponse, error)
 	write(ctx context.Context, event Event, condition *weftv1.Condition) (uint64, error)
 }
 
@@ -72,8 +74,12 @@ func acquireLock(ctx context.Context, client *Client, store lockStore, key strin
 		return nil, invalidArgument("the lock's TTL is %v; use at least 1 second", l.event.TTL)
 	}
 
+	var waitMs uint32
+	if waits {
+		waitMs = lockWaitMs
+	}
 	for {
-		err := l.tryWrite(ctx)
+		err := l.tryWrite(ctx, waitMs)
 		if err == nil && time.Now().Before(l.deadline()) {
 			l.token = l.offset
 			l.ctx, l.end = context.WithCancelCause(client.ctx)
@@ -123,7 +129,7 @@ func (l *Lock) Release(ctx context.Context) error {
 			return err
 		}
 		// A renewal may have been in flight.
-		if current, err := l.store.lookUp(ctx, string(l.event.Key)); err != nil || !l.adopt(current) {
+		if current, err := l.store.lookUp(ctx, string(l.event.Key), 0); err != nil || !l.adopt(current) {
 			return err
 		}
 	}
@@ -132,24 +138,24 @@ func (l *Lock) Release(ctx context.Context) error {
 // deadline is before the key's expiry, in case this clock runs slower than the cluster's.
 func (l *Lock) deadline() time.Time { return l.sentAt.Add(l.event.TTL / 10 * 9) }
 
-func (l *Lock) tryWrite(ctx context.Context) error {
-	current, err := l.store.lookUp(ctx, string(l.event.Key))
-	if err != nil {
-		return err
-	}
-	locked := newError(ErrLocked, RetrySame, "key %q is locked", l.event.Key)
-	condition := absentCondition()
-	if l.adopt(current) {
-		condition = offsetCondition(l.offset)
-	} else if current.Latest != nil {
-		return locked
-	}
+func (l *Lock) tryWrite(ctx context.Context, waitMs uint32) error {
+	for {
+		current, err := l.store.lookUp(ctx, string(l.event.Key), waitMs)
+		if err != nil {
+			return err
+		}
+		condition := absentCondition()
+		if l.adopt(current) {
+			condition = offsetCondition(l.offset)
+		} else if current.Latest != nil {
+			return newError(ErrLocked, RetrySame, "key %q is locked", l.event.Key)
+		}
 
-	l.sentAt = time.Now()
-	if l.offset, err = l.store.write(ctx, l.event, condition); errors.Is(err, ErrConditionFailed) {
-		return locked
+		l.sentAt = time.Now()
+		if l.offset, err = l.store.write(ctx, l.event, condition); !errors.Is(err, ErrConditionFailed) {
+			return err
+		}
 	}
-	return err
 }
 
 // adopt reports whether this lock has written the key's value, possibly without receiving the receipt.
@@ -167,7 +173,7 @@ func (l *Lock) renew() {
 	l.end(newError(ErrLockLost, RetryNever, "the lock %q was lost", l.event.Key))
 	close(l.stopped)
 	if errors.Is(context.Cause(l.ctx), ErrLockLost) {
-		l.client.config.logger.Warn("weft: lost a lock", "key", string(l.event.Key))
+		l.client.config.logger.Warn("weft: lost a lock", "key", string(l.event.Key), 0)
 	}
 }
 
@@ -181,7 +187,7 @@ func (l *Lock) renewOnce() bool {
 	sentAt := time.Now()
 	offset, err := l.store.write(ctx, l.event, offsetCondition(l.offset))
 	if err != nil {
-		current, err := l.store.lookUp(ctx, string(l.event.Key))
+		current, err := l.store.lookUp(ctx, string(l.event.Key), 0)
 		return (err != nil || l.adopt(current)) && sleep(ctx, lockRetryDelay)
 	}
 

@@ -19,7 +19,7 @@ type memoryKey struct {
 	afterWrite func(ctx context.Context, offset int) error
 }
 
-func (m *memoryKey) lookUp(ctx context.Context, _ string) (*weftv1.GetKeyResponse, error) {
+func (m *memoryKey) lookUp(ctx context.Context, _ string, _ uint32) (*weftv1.GetKeyResponse, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	response := &weftv1.GetKeyResponse{}
@@ -30,7 +30,7 @@ func (m *memoryKey) lookUp(ctx context.Context, _ string) (*weftv1.GetKeyRespons
 }
 
 func (m *memoryKey) write(ctx context.Context, event Event, condition *weftv1.Condition) (uint64, error) {
-	current, _ := m.lookUp(ctx, "")
+	current, _ := m.lookUp(ctx, "", 0)
 	if condition != nil && (condition.GetAbsent() != (current.Latest == nil) || condition.GetOffset() != current.GetLatest().GetOffset()) {
 		return 0, newError(ErrConditionFailed, RetryNever, "the key has changed")
 	}

@@ -56,7 +56,7 @@ pub fn watch_of(given: &Watch, start: StartAt, stats: &[PartitionStat], offsets:
         };
         (stat.partition, given.deletions_from.get(&stat.partition).copied().unwrap_or(new))
     };
-    Watch { deletions_from: stats.iter().map(deletions_from).collect() }
+    Watch { deletions_from: stats.iter().map(deletions_from).collect(), key: given.key.clone() }
 }
 
 #[cfg(test)]

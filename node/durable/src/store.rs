@@ -61,7 +61,8 @@ impl DurableCalls {
     /// Reads a record linearizably.
     pub(crate) async fn read(&self, key: &RecordKey) -> Result<Option<StoredRecord>, Error> {
         let topic = call_keys_topic(&key.service);
-        let request = GetKeyRequest { topic, namespace: key.namespace.clone(), key: key.digest.clone() };
+        let request =
+            GetKeyRequest { topic, namespace: key.namespace.clone(), key: key.digest.clone(), wait_absent_ms: 0 };
         let Some(latest) = self.0.parts.sessions.get_key(&self.0.parts.caller, request).await?.latest else {
             return Ok(None);
         };

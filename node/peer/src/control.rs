@@ -321,6 +321,12 @@ mod tests {
     }
 
     #[test]
+    fn the_opening_of_a_key_watch_does_not_change() {
+        let open = weft_proto::internal::v1::DeliverOpen { key_hash: Some(7), ..Default::default() };
+        assert_eq!(open.encode_to_vec(), [0xd9, 0x0a, 7, 0, 0, 0, 0, 0, 0, 0]);
+    }
+
+    #[test]
     fn pending_event_messages_do_not_change() {
         use weft_proto::internal::v1::{DeliverReply, GroupStat, PendingQuery};
 

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::time::{Instant, sleep_until};
 use weft_batch::{Batch, BatchError, Header};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
@@ -26,6 +28,9 @@ use super::stable::StableRead;
 
 /// The maximum bytes read from one partition before moving on to the next.
 const READ_BYTES_MAX: usize = 1 << 20;
+/// How often the watch of a key gets the newest event of any key. Its client resumes after the last event that it has received, and
+/// must not fall behind the tombstones that compaction keeps.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 struct Cursor {
     partition: PartitionId,
@@ -34,7 +39,9 @@ struct Cursor {
     starts_later: bool,
     /// For a watch, the first offset at which it must not miss a tombstone.
     deletions_from: Option<u64>,
-    _reader: Reader,
+    reader: Reader,
+    /// The offset after the last batch that was sent.
+    sent_end: u64,
     /// `None` on a follower, because the leader lists the observer.
     registration: Option<ObserverRegistration>,
 }
@@ -45,6 +52,20 @@ impl Cursor {
         if let Some(registration) = &self.registration {
             registration.next.store(next, Ordering::Relaxed);
         }
+    }
+
+    /// Moves past the events that cannot have the watched key. Returns `None` if there is nothing to read, and otherwise whether the
+    /// next batch is read only to report progress.
+    fn seek(&mut self, replica: &ShardReplica, is_progress_due: bool) -> Option<bool> {
+        // Batches are recorded before they are readable, so the end must be read first.
+        let end = if is_progress_due { replica.stable_end(self.partition) } else { 0 };
+        let (next, is_progress) = match self.reader.next_offset(self.next) {
+            Some(next) => (next, false),
+            None if self.sent_end < end => (end - 1, true),
+            None => return None,
+        };
+        self.advance(next);
+        Some(is_progress)
     }
 
     /// Makes a watch depend on the tombstones of all superseded values that the replica holds. It may have compacted less than the
@@ -160,6 +181,7 @@ pub(super) async fn serve(
     let Some(mut leadership) = replica.leaderships() else { return Err(rejections::elsewhere(None)) };
     let filter = Filter::parse_any(&open.filter).map_err(|error| rejections::invalid(error.to_string()))?;
     let mut credit = i64::try_from(open.credit).unwrap_or(i64::MAX);
+    let mut progress_at = open.key_hash.map(|_| Instant::now() + PROGRESS_INTERVAL);
     loop {
         // Collect credit before reading. Credit that arrives later wakes the `select!` below.
         while let Ok(request) = requests.try_recv() {
@@ -168,23 +190,33 @@ pub(super) async fn serve(
         if follower.is_none() && replica.acting()?.epoch != epoch {
             return Err(rejections::elsewhere(None));
         }
+        let is_progress_due = progress_at.is_some_and(|at| at <= Instant::now());
+        if is_progress_due {
+            progress_at = Some(Instant::now() + PROGRESS_INTERVAL);
+        }
         let mut read = false;
         for cursor in &mut cursors {
             let Some(bytes_max) = usize::try_from(credit).ok().filter(|credit| *credit > 0) else { break };
+            let Some(mut is_progress) = cursor.seek(&replica, is_progress_due) else { continue };
             let reading = cursor.read(&replica, bytes_max.min(READ_BYTES_MAX), open.shared);
             let (mut stable, mut skipped) = match follower {
                 Some(follower) => follower.run(&replica, reading).await?,
                 None => reading.await?,
             };
             for packed in std::mem::take(&mut stable.batches) {
-                let (header, places) = inspect_batch(&packed, filter.as_ref())?;
+                let (header, mut places) = inspect_batch(&packed, filter.as_ref(), open.key_hash)?;
+                if std::mem::take(&mut is_progress) && places.is_empty() {
+                    places.push(header.count - 1);
+                }
                 let from_offset = cursor.next;
                 cursor.advance(header.end_offset());
                 read = true;
-                skipped = (filter.is_some() && places.is_empty()) || stable.is_aborted(header.base_offset);
+                let is_selective = filter.is_some() || open.key_hash.is_some();
+                skipped = (is_selective && places.is_empty()) || stable.is_aborted(header.base_offset);
                 if skipped {
                     continue;
                 }
+                cursor.sent_end = cursor.next;
                 credit -= i64::try_from(packed.len()).unwrap_or(i64::MAX);
                 let frame = PackedFrame { partition: cursor.partition.index, from_offset, packed, places };
                 if !send(responses, frame).await {
@@ -195,7 +227,7 @@ pub(super) async fn serve(
             // that an observer that reads to the end sees that it has arrived.
             let passed =
                 PackedFrame { partition: cursor.partition.index, from_offset: cursor.next, ..PackedFrame::default() };
-            if skipped && !send(responses, passed).await {
+            if skipped && open.key_hash.is_none() && !send(responses, passed).await {
                 return Ok(());
             }
         }
@@ -211,6 +243,7 @@ pub(super) async fn serve(
                 None => return Ok(()),
             },
             () = notify.notified(), if credit > 0 => {}
+            () = async { sleep_until(progress_at.unwrap_or_else(Instant::now)).await }, if progress_at.is_some() => {}
             () = replica.until_unreadable(), if follower.is_some() => return Err(rejections::elsewhere(None)),
             () = replica.gone.cancelled() => return Err(rejections::elsewhere(None)),
         }
@@ -222,9 +255,14 @@ async fn send(responses: &Sender<DeliverResponse>, frame: PackedFrame) -> bool {
     responses.send(DeliverResponse { frame }).await.is_ok()
 }
 
-/// Returns a batch's header and, if there is a filter, the indexes of its matching events.
-fn inspect_batch(packed: &Bytes, filter: Option<&Filter>) -> Result<(Header, Vec<u32>), Error> {
+/// Returns a batch's header and, if there is a filter or a key, the indexes of its matching events.
+fn inspect_batch(packed: &Bytes, filter: Option<&Filter>, key_hash: Option<u64>) -> Result<(Header, Vec<u32>), Error> {
     let corrupt = |error: BatchError| rejections::corrupt(error.to_string());
+    if let Some(key_hash) = key_hash {
+        let batch = Batch::parse(packed.clone()).map_err(corrupt)?;
+        let matching = (0..).zip(batch.envelopes()).filter(|(_, envelope)| envelope.key_hash == key_hash);
+        return Ok((*batch.header(), matching.map(|(index, _)| index).collect()));
+    }
     let Some(filter) = filter else { return Ok((Header::read(packed).map_err(corrupt)?, Vec::new())) };
     let batch = Batch::parse(packed.clone()).map_err(corrupt)?;
     Ok((*batch.header(), filter.pick(&batch).map_err(corrupt)?))
@@ -303,7 +341,11 @@ fn cursors(
             partition,
             next,
             starts_later: next > *requested,
-            _reader: replica.listen(partition, notify),
+            reader: match open.key_hash {
+                Some(key_hash) => replica.listen_to_key(partition, notify, key_hash),
+                None => replica.listen(partition, notify),
+            },
+            sent_end: next,
             registration: open.applied_index_min.is_none().then(register),
         })
     };

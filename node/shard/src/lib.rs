@@ -40,6 +40,7 @@ mod queue;
 
 mod batch_bodies;
 mod cache;
+mod key_watches;
 mod readpoint;
 mod replica;
 mod stable;
@@ -106,6 +107,7 @@ pub use config::ShardConfig;
 pub use dispatch::delivery_cost;
 pub use load::ReplicaBytes;
 pub use metrics::ShardMetrics;
+pub use outbox::LastBatch;
 pub use outputs::ShardOutputs;
 pub use read_query::{READ_BYTES_MAX, READ_PARTITIONS_MAX};
 pub use stalls::StallTracker;

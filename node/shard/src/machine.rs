@@ -87,6 +87,7 @@ impl Machine {
                 (false, false) => segments.append(partition, base, header, body)?,
             }
             if self.replica.has_readers(partition) {
+                self.replica.record_keys(partition, &stored.header, &stored.body);
                 let header = stored.header.clone();
                 let body = stored.body.clone();
                 self.replica.shared.cache.push(partition, base.0, end, header, body);

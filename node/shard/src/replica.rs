@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_batch::Header;
+use weft_batch::{Batch, Header};
 use weft_host::Workers;
 use weft_proto::internal::v1::HandledTold;
 use weft_raft::{Leadership, RaftReplica};
@@ -23,6 +23,7 @@ use super::ShardContext;
 use super::dispatch::Dispatchers;
 use super::feed::Observers;
 use super::kafka_groups::CoordinatorSlot;
+use super::key_watches::{KeyWatches, WatchId};
 use super::queue::Queue;
 use super::readpoint::ReadPoints;
 
@@ -43,8 +44,9 @@ pub(super) struct Tail {
     /// Set before `end` covers any batch of a Kafka transaction. Until then, readers need not consult the shard's state.
     is_transactional: AtomicBool,
     readers: AtomicUsize,
-    /// One entry for each `Reader`.
+    /// One entry for each `Reader` of all keys.
     notifies: Mutex<Vec<Arc<Notify>>>,
+    key_watches: Mutex<KeyWatches>,
 }
 
 /// One shard's replica on this node.
@@ -229,6 +231,7 @@ impl ShardReplica {
         for (partition, _) in &ends {
             self.shared.cache.forget(*partition);
             self.shared.keys.forget(*partition);
+            self.tail(*partition).key_watches.lock().invalidate();
         }
         self.publish(ends);
     }
@@ -240,6 +243,7 @@ impl ShardReplica {
         let tail = self.tails().remove(&partition);
         if let Some(tail) = tail {
             tail.end.store(0, Ordering::Release);
+            tail.key_watches.lock().invalidate();
             tail.wake();
         }
         self.segments.drop_partition(partition)
@@ -282,7 +286,30 @@ impl ShardReplica {
         let tail = self.tail(partition);
         tail.readers.fetch_add(1, Ordering::Relaxed);
         tail.notifies().push(notify.clone());
-        Reader { tail, notify: notify.clone() }
+        Reader { tail, notify: notify.clone(), key_watch: None }
+    }
+
+    /// Like [`ShardReplica::listen`], but only for the batches that have a key with this hash.
+    pub(super) fn listen_to_key(&self, partition: PartitionId, notify: &Arc<Notify>, key_hash: u64) -> Reader {
+        let tail = self.tail(partition);
+        tail.readers.fetch_add(1, Ordering::Relaxed);
+        // While the state is locked, no batch is applied without the watch.
+        let state = self.state();
+        let end = state.shard.partition(partition).map_or(0, |partition| partition.end().0);
+        let key_watch = Some(tail.key_watches.lock().add(key_hash, notify.clone(), end));
+        Reader { tail, notify: notify.clone(), key_watch }
+    }
+
+    /// Shows a new batch to the partition's key watches, before it is published.
+    pub(super) fn record_keys(&self, partition: PartitionId, header: &[u8], body: &[u8]) {
+        let tail = self.tail(partition);
+        let mut watches = tail.key_watches.lock();
+        if watches.is_empty() {
+            return;
+        }
+        let Ok(batch) = Batch::parse([header, body].concat().into()) else { return watches.invalidate() };
+        let offsets = batch.header().base_offset..batch.header().end_offset();
+        watches.record(&offsets, batch.envelopes().map(|envelope| envelope.key_hash));
     }
 
     /// Reads whole committed batches, starting with the one that contains `from`, up to `bytes_max` but at least one.
@@ -394,6 +421,7 @@ impl Tail {
 
     fn wake(&self) {
         self.notifies().iter().for_each(|notify| notify.notify_one());
+        self.key_watches.lock().wake();
     }
 }
 
@@ -401,11 +429,22 @@ impl Tail {
 pub(super) struct Reader {
     tail: Arc<Tail>,
     notify: Arc<Notify>,
+    key_watch: Option<WatchId>,
+}
+
+impl Reader {
+    /// Returns the offset at which to continue after reading up to `next`, or `None` if no stored event has the reader's key.
+    pub(super) fn next_offset(&self, next: u64) -> Option<u64> {
+        self.key_watch.map_or(Some(next), |id| self.tail.key_watches.lock().next_offset(id, next))
+    }
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
         self.tail.readers.fetch_sub(1, Ordering::Relaxed);
+        if let Some(id) = self.key_watch {
+            return self.tail.key_watches.lock().remove(id);
+        }
         let mut notifies = self.tail.notifies();
         if let Some(index) = notifies.iter().position(|notify| Arc::ptr_eq(notify, &self.notify)) {
             notifies.remove(index);

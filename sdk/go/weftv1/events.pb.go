@@ -4786,10 +4786,12 @@ func (*Condition_Offset) isCondition_Expected() {}
 func (*Condition_Absent) isCondition_Expected() {}
 
 type GetKeyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Namespace     string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// If the key has a value, the node waits this long for its deletion before it responds: up to 10,000 ms.
+	WaitAbsentMs  uint32 `protobuf:"varint,4,opt,name=wait_absent_ms,json=waitAbsentMs,proto3" json:"wait_absent_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4843,6 +4845,13 @@ func (x *GetKeyRequest) GetKey() []byte {
 		return x.Key
 	}
 	return nil
+}
+
+func (x *GetKeyRequest) GetWaitAbsentMs() uint32 {
+	if x != nil {
+		return x.WaitAbsentMs
+	}
+	return 0
 }
 
 type GetKeyResponse struct {
@@ -7071,6 +7080,8 @@ type Watch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For each partition, the first offset at which a tombstone may delete a value that the observer has received.
 	DeletionsFrom map[uint32]uint64 `protobuf:"bytes,1,rep,name=deletions_from,json=deletionsFrom,proto3" json:"deletions_from,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// If set, the node may omit the events of other keys. It still sends some, so that the observer's position advances.
+	Key           []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7108,6 +7119,13 @@ func (*Watch) Descriptor() ([]byte, []int) {
 func (x *Watch) GetDeletionsFrom() map[uint32]uint64 {
 	if x != nil {
 		return x.DeletionsFrom
+	}
+	return nil
+}
+
+func (x *Watch) GetKey() []byte {
+	if x != nil {
+		return x.Key
 	}
 	return nil
 }
@@ -8889,11 +8907,12 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x06offset\x18\x01 \x01(\x04H\x00R\x06offset\x12\x18\n" +
 	"\x06absent\x18\x02 \x01(\bH\x00R\x06absentB\n" +
 	"\n" +
-	"\bexpected\"U\n" +
+	"\bexpected\"{\n" +
 	"\rGetKeyRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\"\xe1\x02\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\x12$\n" +
+	"\x0ewait_absent_ms\x18\x04 \x01(\rR\fwaitAbsentMs\"\xe1\x02\n" +
 	"\x0eGetKeyResponse\x12,\n" +
 	"\x06latest\x18\x01 \x01(\v2\x14.weft.v1.StoredEventR\x06latest\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\rR\tpartition\x12\x1d\n" +
@@ -9075,9 +9094,10 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\vconsumer_id\x18\x01 \x01(\x06R\n" +
 	"consumerId\x12\x16\n" +
 	"\x06stream\x18\x02 \x01(\rR\x06stream\x12,\n" +
-	"\x06ranges\x18\x03 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\"\x93\x01\n" +
+	"\x06ranges\x18\x03 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\"\xa5\x01\n" +
 	"\x05Watch\x12H\n" +
-	"\x0edeletions_from\x18\x01 \x03(\v2!.weft.v1.Watch.DeletionsFromEntryR\rdeletionsFrom\x1a@\n" +
+	"\x0edeletions_from\x18\x01 \x03(\v2!.weft.v1.Watch.DeletionsFromEntryR\rdeletionsFrom\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x1a@\n" +
 	"\x12DeletionsFromEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x87\x01\n" +

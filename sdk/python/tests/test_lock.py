@@ -15,7 +15,7 @@ class MemoryStore(KeyValueStore):
         self.log = []
         self.after_write = None
 
-    async def _look_up(self, key, timeout=None):
+    async def _look_up(self, key, timeout=None, wait_ms=0):
         response = events_pb2.GetKeyResponse()
         if self.log and self.log[-1].type != TOMBSTONE:
             response.latest.CopyFrom(events_pb2.StoredEvent(offset=len(self.log) - 1, event=self.log[-1]))

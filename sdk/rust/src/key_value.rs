@@ -164,8 +164,6 @@ impl KeyValue {
 
     /// Watches a key. The watch returns the current value, if there is one, and then every change.
     ///
-    /// It reads the key's whole partition, and drops the other keys.
-    ///
     /// # Errors
     ///
     /// See [`KeyValue::get`].
@@ -184,7 +182,7 @@ impl KeyValue {
     pub async fn watch(&self, key: impl Into<Bytes>) -> Result<KeyWatch, Error> {
         let key = key.into();
         let found = self.lookup(key.clone()).await?;
-        let subscriber = self.client.subscriber(&self.topic).watch();
+        let subscriber = self.client.subscriber(&self.topic).watch_key(key.clone());
         let subscriber = match found.end_offsets.is_empty() {
             true => subscriber.partition(found.partition).start(StartAt::Offset(found.end_offset)),
             false => subscriber.offsets(found.end_offsets),
@@ -207,8 +205,13 @@ impl KeyValue {
     }
 
     async fn lookup(&self, key: Bytes) -> Result<GetKeyResponse, Error> {
-        let request =
-            GetKeyRequest { topic: self.topic.clone(), namespace: self.client.configured_namespace().to_owned(), key };
+        self.lookup_after(key, 0).await
+    }
+
+    /// Waits for up to `wait_absent_ms` while the key has a value.
+    async fn lookup_after(&self, key: Bytes, wait_absent_ms: u32) -> Result<GetKeyResponse, Error> {
+        let namespace = self.client.configured_namespace().to_owned();
+        let request = GetKeyRequest { topic: self.topic.clone(), namespace, key, wait_absent_ms };
         let get_key = |channel, request| async move {
             EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).get_key(request).await
         };

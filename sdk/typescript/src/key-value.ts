@@ -101,8 +101,9 @@ export class KeyValueStore {
             if (signal?.aborted) return;
             throw error;
         }
+        const watch = { key: watchedKey };
         const start = { offsets: { [found.partition]: found.endOffset, ...found.endOffsets } };
-        const observer = new Observer(connection, topic, { start, signal }, owner, found.topicId, {});
+        const observer = new Observer(connection, topic, { start, signal }, owner, found.topicId, watch);
         try {
             const current = this.entryOf(found);
             if (current) yield current;
@@ -142,7 +143,7 @@ export class KeyValueStore {
             this.connection,
             {
                 name: `${JSON.stringify(key.toString())} in topic ${this.topic}`,
-                lookUp: (limits) => this.lookUp(key, limits),
+                lookUp: (limits, waitMs) => this.lookUp(key, limits, waitMs),
                 put: (value, attributes) => this.put(key, value, attributes),
                 delete: (ifOffset) => this.delete(key, { ifOffset }),
             },
@@ -150,9 +151,9 @@ export class KeyValueStore {
         );
     }
 
-    private lookUp(key: Bytes, options: CallOptions): Promise<pb.GetKeyResponse> {
+    private lookUp(key: Bytes, options: CallOptions, waitAbsentMs = 0): Promise<pb.GetKeyResponse> {
         const { namespace } = this.connection.settings;
-        const request = { topic: this.topic, namespace, key: Buffer.from(checkKey(key)) };
+        const request = { topic: this.topic, namespace, key: Buffer.from(checkKey(key)), waitAbsentMs };
         return unary(this.connection, pb.Events.method.getKey, request, { ...options, idempotent: true });
     }
 

@@ -12,6 +12,8 @@ const LOCK_ID_HEADER = "weft-lock-id";
 const RETRY_MS = 100;
 /** The holder gives up before the key expires, in case its clock runs slower than the cluster's. */
 const VALID_SHARE = 0.9;
+/** How long a node holds the lookup of a locked key. */
+const WAIT_MS = 1000;
 
 /** Options of `lock` and `tryLock`. `signal` and `timeoutMs` limit only the acquisition. */
 export interface LockOptions extends WaitOptions {
@@ -24,7 +26,8 @@ export interface LockOptions extends WaitOptions {
 /** The operations on a lock's key. */
 export interface LockedKey {
     name: string;
-    lookUp(options: CallOptions): Promise<GetKeyResponse>;
+    /** Waits for up to `waitMs` while the key has a value. */
+    lookUp(options: CallOptions, waitMs?: number): Promise<GetKeyResponse>;
     put(value: string, options: PutOptions): Promise<bigint>;
     delete(ifOffset: bigint): Promise<bigint>;
 }
@@ -102,7 +105,7 @@ export class Lock {
         for (;;) {
             signal.throwIfAborted();
             try {
-                const isWritten = await this.tryWrite(signal);
+                const isWritten = await this.tryWrite(waits ? WAIT_MS : 0, signal);
                 if (isWritten ? this.remainingMs > 0 : !waits) return isWritten;
             } catch (error) {
                 if (toWeftError(error).retry === "NEVER") throw error;
@@ -111,16 +114,17 @@ export class Lock {
         }
     }
 
-    /** Returns false if the key has another holder. */
-    private async tryWrite(signal: AbortSignal): Promise<boolean> {
-        const current = await this.key.lookUp({ signal });
-        if (current.latest && !this.adopt(current)) return false;
-        try {
-            this.sentAt = await this.write(current.latest ? { ifOffset: this.offset } : { ifAbsent: true }, signal);
-            return true;
-        } catch (error) {
-            if (toWeftError(error).code === "CONDITION_FAILED") return false;
-            throw error;
+    /** Returns false if the key has another holder for `waitMs`. */
+    private async tryWrite(waitMs: number, signal: AbortSignal): Promise<boolean> {
+        for (;;) {
+            const current = await this.key.lookUp({ signal }, waitMs);
+            if (current.latest && !this.adopt(current)) return false;
+            try {
+                this.sentAt = await this.write(current.latest ? { ifOffset: this.offset } : { ifAbsent: true }, signal);
+                return true;
+            } catch (error) {
+                if (toWeftError(error).code !== "CONDITION_FAILED") throw error;
+            }
         }
     }
 

@@ -78,7 +78,7 @@ export class Observer implements AsyncIterable<StoredEvent> {
         private readonly owner: Set<Closeable>,
         private topicId = 0,
         /** Set for a watch, which must not miss a deletion. */
-        private watch?: Partial<Pick<pb.Watch, "deletionsFrom">>,
+        private watch?: Partial<Pick<pb.Watch, "deletionsFrom" | "key">>,
     ) {
         checkName("topic", topic);
         checkOptions(options);

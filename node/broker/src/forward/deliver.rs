@@ -59,6 +59,8 @@ pub struct DeliverySpec {
     pub name: String,
     /// For a watch, see `weft.v1.Watch`. Otherwise empty.
     pub deletions_from: BTreeMap<u32, u64>,
+    /// For a watch of one key, its hash. Leaders may omit the other keys.
+    pub key_hash: Option<u64>,
 }
 
 /// The options of a group's consumer.

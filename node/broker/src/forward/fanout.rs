@@ -90,6 +90,7 @@ impl Forwarder {
             live_from: None,
             shared: true,
             deletions_from: Default::default(),
+            key_hash: None,
             name: String::new(),
         };
         let feeding = feed(self.clone(), spec, Arc::downgrade(&shared));

@@ -10,7 +10,7 @@ use weft_cluster_events::rejections;
 use weft_proto::internal::v1::deliver_response::Frame;
 use weft_proto::v1::Error;
 
-use super::{DeliverySpec, Forwarder};
+use super::{DeliverySpec, DeliveryStreams, Forwarder};
 
 impl Forwarder {
     /// Returns the batch that holds `offset`, which must be below the partition's end. If retention or compaction has removed the event,
@@ -26,7 +26,30 @@ impl Forwarder {
         offset: u64,
         timeout: Duration,
     ) -> Result<Option<Batch>, Error> {
-        let mut streams = self.deliver(&DeliverySpec {
+        let mut streams = self.first_batch(caller, partition, offset, None);
+        match tokio::time::timeout(timeout, streams.next()).await {
+            Ok(Some((_, Frame::Packed(frame)))) if !frame.packed.is_empty() => {
+                Batch::parse(frame.packed).map(Some).map_err(|error| rejections::corrupt(error.to_string()))
+            }
+            Ok(Some((_, Frame::Gone(error)))) if rejections::is_lost(&error) => Err(error),
+            Ok(Some(_)) => Ok(None),
+            Ok(None) | Err(_) => Err(rejections::no_owner(partition)),
+        }
+    }
+
+    /// Resolves when a partition may have an event with `key` from `offset` on.
+    pub(crate) async fn await_key(&self, caller: &Caller, partition: PartitionId, offset: u64, key: &[u8]) {
+        self.first_batch(caller, partition, offset, Some(weft_batch::key_hash(key))).next().await;
+    }
+
+    fn first_batch(
+        &self,
+        caller: &Caller,
+        partition: PartitionId,
+        offset: u64,
+        key_hash: Option<u64>,
+    ) -> DeliveryStreams {
+        self.deliver(&DeliverySpec {
             caller: caller.clone(),
             topic: partition.topic,
             partitions: BTreeMap::from([(partition.index, offset)]),
@@ -39,15 +62,8 @@ impl Forwarder {
             live_from: None,
             shared: false,
             deletions_from: Default::default(),
+            key_hash,
             name: String::new(),
-        });
-        match tokio::time::timeout(timeout, streams.next()).await {
-            Ok(Some((_, Frame::Packed(frame)))) if !frame.packed.is_empty() => {
-                Batch::parse(frame.packed).map(Some).map_err(|error| rejections::corrupt(error.to_string()))
-            }
-            Ok(Some((_, Frame::Gone(error)))) if rejections::is_lost(&error) => Err(error),
-            Ok(Some(_)) => Ok(None),
-            Ok(None) | Err(_) => Err(rejections::no_owner(partition)),
-        }
+        })
     }
 }

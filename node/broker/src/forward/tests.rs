@@ -87,6 +87,7 @@ fn observer(topic: TopicId) -> DeliverySpec {
         live_from: None,
         shared: false,
         deletions_from: Default::default(),
+        key_hash: None,
         name: String::new(),
     }
 }

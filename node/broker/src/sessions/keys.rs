@@ -1,14 +1,16 @@
 //! Key lookups in compacted topics, for all frontends.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use tokio::time::{Instant, timeout_at};
 use weft_batch::EVENT_BYTES_MAX;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::hashing::key_partition;
-use weft_cluster_base::ids::TopicId;
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::key_index::check_keyed_topic;
 use weft_cluster_events::rejections::invalid;
 use weft_cluster_registry::access::Resource;
@@ -23,6 +25,8 @@ use super::{SessionManager, with_topic_name};
 
 /// The number of partitions that one lookup queries at a time.
 const LOOKUPS_MAX: usize = 16;
+/// The longest wait for a key's deletion. A stopping node waits for it, and a revocation does not end it.
+const WAIT_MS_MAX: u32 = 10_000;
 
 impl SessionManager {
     /// Returns the latest event of a key in a compacted topic. The read is linearizable, and requires the permission to subscribe.
@@ -48,13 +52,30 @@ impl SessionManager {
                     format!("`key` has {} bytes; no event has more than {EVENT_BYTES_MAX}", request.key.len());
                 return Err(over(ErrorCode::TooLarge, "event_bytes_max", EVENT_BYTES_MAX as u64, message));
             }
+            if request.wait_absent_ms > WAIT_MS_MAX {
+                return Err(invalid(format!(
+                    "`wait_absent_ms` is {}; use at most {WAIT_MS_MAX}",
+                    request.wait_absent_ms
+                )));
+            }
             self.record_key_lookups(&topic).await?;
             let query = KeyQuery { topic: topic.id, partition: key_partition(&topic, &request.key), key: request.key };
-            let response = match topic.has_misplaced_keys {
-                true => self.search_partitions(&topic, query).await,
-                false => self.inner.forward.get_key(query, self.inner.config.open_timeout).await,
-            };
-            response.map_err(|error| with_topic_name(error, &topic.name))
+            let until = Instant::now() + Duration::from_millis(request.wait_absent_ms.into());
+            loop {
+                let response = match topic.has_misplaced_keys {
+                    true => self.search_partitions(&topic, query.clone()).await,
+                    false => self.inner.forward.get_key(query.clone(), self.inner.config.open_timeout).await,
+                };
+                let response = response.map_err(|error| with_topic_name(error, &topic.name))?;
+                if response.latest.is_none() || Instant::now() >= until || self.inner.stop.is_cancelled() {
+                    return Ok(response);
+                }
+                let partition = PartitionId { topic: TopicId(topic.id), index: response.partition };
+                let changed = self.inner.forward.await_key(caller, partition, response.end_offset, &query.key);
+                if timeout_at(until, changed).await.is_err() {
+                    return Ok(response);
+                }
+            }
         })
     }
 

@@ -12,6 +12,7 @@ mod handled;
 mod keys;
 mod last_events;
 mod metrics;
+mod observe;
 mod observer_names;
 mod outputs;
 mod packing;

@@ -218,6 +218,7 @@ impl PushTask {
             shared: false,
             name: String::new(),
             deletions_from: BTreeMap::new(),
+            key_hash: None,
         };
         let options = ConsumerOptions {
             holder: Some(DeliveryHolder { id: consumer, stream: 0, uses_tokens: true }),

@@ -19,9 +19,10 @@ def _check_key(key: bytes | str) -> bytes:
 
 
 async def _get_key(
-    connection: Connection, topic: str, key: bytes, timeout: float | None = None
+    connection: Connection, topic: str, key: bytes, timeout: float | None = None, wait_ms: int = 0
 ) -> events_pb2.GetKeyResponse:
-    request = events_pb2.GetKeyRequest(topic=topic, namespace=connection.config.namespace, key=key)
+    namespace = connection.config.namespace
+    request = events_pb2.GetKeyRequest(topic=topic, namespace=namespace, key=key, wait_absent_ms=wait_ms)
     return await connection.call("Events/GetKey", request, events_pb2.GetKeyResponse, timeout=timeout)
 
 
@@ -111,8 +112,8 @@ class KeyValueStore:
         lock = Lock(self, _check_key(key), ttl, holder)
         return lock if await lock._acquire(False, timeout or self._client._connection.config.timeout) else None
 
-    async def _look_up(self, key: bytes, timeout: float | None = None) -> events_pb2.GetKeyResponse:
-        return await _get_key(self._client._connection, self.topic, key, timeout)
+    async def _look_up(self, key: bytes, timeout: float | None = None, wait_ms: int = 0) -> events_pb2.GetKeyResponse:
+        return await _get_key(self._client._connection, self.topic, key, timeout, wait_ms)
 
     async def _write(
         self,
@@ -133,6 +134,7 @@ class _KeyObserver(Observer):
     def __init__(self, connection: Connection, topic: str, key: bytes) -> None:
         super().__init__(connection, topic, {})
         self._key = key
+        self._request.watch.key = key
         self._request.all_partitions = False
 
     async def _open(self) -> None:

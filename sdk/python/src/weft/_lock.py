@@ -16,6 +16,8 @@ lazy from ._key_value import KeyValueStore
 
 LOCK_ID_HEADER = "weft-lock-id"
 RETRY_DELAY_S = 0.1
+# How long a node holds the lookup of a locked key.
+WAIT_MS = 1000
 # The holder gives up before the key expires, in case its clock runs slower than the cluster's.
 VALID_SHARE = 0.9
 
@@ -84,7 +86,7 @@ class Lock:
     async def _contend(self, waits: bool) -> bool:
         while True:
             try:
-                if await self._try_write():
+                if await self._try_write(WAIT_MS if waits else 0):
                     if self._remaining() > 0:
                         return True
                 elif not waits:
@@ -94,22 +96,23 @@ class Lock:
                     raise
             await asyncio.sleep(RETRY_DELAY_S * random.uniform(0.5, 1.5))
 
-    async def _try_write(self) -> bool:
-        """Returns False if the key has another holder."""
-        current = await self._store._look_up(self._key)
-        if not current.HasField("latest"):
-            condition = events_pb2.Condition(absent=True)
-        elif self._adopt(current):
-            condition = events_pb2.Condition(offset=self._offset)
-        else:
-            return False
-        try:
-            await self._write(condition)
-        except WeftError as error:
-            if error.code is not ErrorCode.CONDITION_FAILED:
-                raise
-            return False
-        return True
+    async def _try_write(self, wait_ms: int) -> bool:
+        """Returns False if the key has another holder for `wait_ms`."""
+        while True:
+            current = await self._store._look_up(self._key, None, wait_ms)
+            if not current.HasField("latest"):
+                condition = events_pb2.Condition(absent=True)
+            elif self._adopt(current):
+                condition = events_pb2.Condition(offset=self._offset)
+            else:
+                return False
+            try:
+                await self._write(condition)
+            except WeftError as error:
+                if error.code is not ErrorCode.CONDITION_FAILED:
+                    raise
+            else:
+                return True
 
     async def _write(self, condition: events_pb2.Condition) -> None:
         sent_at = time.monotonic()

@@ -17,6 +17,8 @@ const LOCK_ID: &str = "weft-lock-id";
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// The shortest pause between two attempts, in milliseconds. A random time of up to twice as much is added.
 const PAUSE_MS: u64 = 50;
+/// How long a node holds the lookup of a locked key, in milliseconds.
+const WAIT_MS: u32 = 1_000;
 /// The fraction of the time to live for which the holder relies on the lock. The rest allows for clocks that run at different rates.
 const TRUSTED: f64 = 0.9;
 /// How often a release is tried while renewals that were in flight change the key.
@@ -82,7 +84,7 @@ impl LockBuilder {
     pub async fn acquire(self) -> Result<Lock, Error> {
         let claim = Claim::new(self);
         loop {
-            match claim.attempt().await {
+            match claim.attempt(WAIT_MS).await {
                 Ok(Some(lease)) => return Ok(claim.hold(lease)),
                 Err(error) if error.retry() == Retry::Never => return Err(error),
                 Ok(None) | Err(_) => claim.pause().await,
@@ -97,7 +99,7 @@ impl LockBuilder {
     /// Those of [`KeyValue::get`] and [`KeyValue::create`]. After an unknown outcome, the lock may stay taken for its time to live.
     pub async fn try_acquire(self) -> Result<Option<Lock>, Error> {
         let claim = Claim::new(self);
-        Ok(claim.attempt().await?.map(|lease| claim.hold(lease)))
+        Ok(claim.attempt(0).await?.map(|lease| claim.hold(lease)))
     }
 }
 
@@ -181,10 +183,10 @@ impl Claim {
         Ok(Lease { offset: self.store.write(self.value.clone(), Some(expected)).await?, sent })
     }
 
-    /// Takes the lock, unless another client holds it.
-    async fn attempt(&self) -> Result<Option<Lease>, Error> {
+    /// Takes the lock, unless another client holds it for `wait_ms`.
+    async fn attempt(&self, wait_ms: u32) -> Result<Option<Lease>, Error> {
         loop {
-            let found = self.store.lookup(self.value.key.clone()).await?;
+            let found = self.store.lookup_after(self.value.key.clone(), wait_ms).await?;
             let expected = match found.latest {
                 None => Expected::Absent(true),
                 Some(stored) if self.is_own(&stored) => Expected::Offset(stored.offset),
@@ -194,8 +196,9 @@ impl Claim {
                 Ok(lease) if Instant::now() < self.deadline(lease) => return Ok(Some(lease)),
                 // The response took so long that the key may have expired.
                 Ok(_) => {}
-                Err(error) if error.code() == ErrorCode::ConditionFailed => return Ok(None),
-                Err(error) => return Err(error),
+                Err(error) if error.code() != ErrorCode::ConditionFailed => return Err(error),
+                Err(_) if wait_ms == 0 => return Ok(None),
+                Err(_) => {}
             }
         }
     }

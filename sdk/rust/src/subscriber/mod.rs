@@ -63,7 +63,7 @@ pub struct SubscriberBuilder {
     start: Option<StartAt>,
     partition: Option<u32>,
     until_end: bool,
-    is_watch: bool,
+    watch: Option<v1::Watch>,
     /// The start offset of each partition, instead of `start`.
     offsets: BTreeMap<u32, u64>,
     credit: Option<u64>,
@@ -88,7 +88,7 @@ impl SubscriberBuilder {
             start,
             partition,
             until_end,
-            is_watch: false,
+            watch: None,
             offsets: BTreeMap::new(),
             credit,
             ack_deadline: Duration::ZERO,
@@ -121,8 +121,13 @@ impl SubscriberBuilder {
     }
 
     /// Makes an observer of a compacted topic fail with `OffsetTrimmed` if compaction has removed a tombstone before it was read.
-    pub fn watch(mut self) -> Self {
-        self.is_watch = true;
+    pub fn watch(self) -> Self {
+        self.watch_key(bytes::Bytes::new())
+    }
+
+    /// Like [`Self::watch`], but the node may omit the events of other keys.
+    pub(crate) fn watch_key(mut self, key: bytes::Bytes) -> Self {
+        self.watch = Some(v1::Watch { key, ..v1::Watch::default() });
         self
     }
 
@@ -252,7 +257,7 @@ impl SubscriberBuilder {
             ack_deadline_ms: u32::try_from(self.ack_deadline.as_millis()).unwrap_or(u32::MAX),
             until_end: self.until_end,
             time_ms,
-            watch: self.is_watch.then(v1::Watch::default),
+            watch: self.watch.clone(),
             offsets: self.offsets.clone(),
             filter: self.filter.clone(),
             name: self.name.clone(),

@@ -295,6 +295,7 @@ impl Leg {
             filter: self.spec.filter.clone(),
             shared: self.spec.shared,
             deletions_from: self.spec.deletions_from.clone(),
+            key_hash: self.spec.key_hash,
             name: self.spec.name.clone(),
             is_registration: false,
             applied_index_min: None,

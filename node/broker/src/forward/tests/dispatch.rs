@@ -19,6 +19,7 @@ fn consumer(topic: TopicId, group: GroupId) -> DeliverySpec {
         live_from: None,
         shared: false,
         deletions_from: Default::default(),
+        key_hash: None,
         name: String::new(),
     }
 }

@@ -125,6 +125,7 @@ fn spec(topic: TopicId) -> DeliverySpec {
         live_from: None,
         shared: false,
         deletions_from: Default::default(),
+        key_hash: None,
         name: String::new(),
     }
 }

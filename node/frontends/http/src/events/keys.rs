@@ -20,8 +20,12 @@ pub(super) async fn get(State(node): State<EventsState>, context: RequestContext
     context.check_parameters(&["namespace"])?;
     let topic = context.topic();
     let key = context.path_parameter("key");
-    let request =
-        GetKeyRequest { topic: topic.name.clone(), namespace: topic.namespace.clone(), key: key.clone().into() };
+    let request = GetKeyRequest {
+        topic: topic.name.clone(),
+        namespace: topic.namespace.clone(),
+        key: key.clone().into(),
+        wait_absent_ms: 0,
+    };
     let latest = node.sessions.get_key(&context.caller, request).await?.latest;
     let Some(StoredEvent { partition, offset, event: Some(event) }) = latest else {
         return Err(

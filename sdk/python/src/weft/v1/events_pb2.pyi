@@ -2527,19 +2527,23 @@ class GetKeyRequest(_message.Message):
     TOPIC_FIELD_NUMBER: _builtins.int
     NAMESPACE_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
+    WAIT_ABSENT_MS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     namespace: _builtins.str
     key: _builtins.bytes
+    wait_absent_ms: _builtins.int
+    """If the key has a value, the node waits this long for its deletion before it responds: up to 10,000 ms."""
     def __init__(
         self,
         *,
         topic: _builtins.str = ...,
         namespace: _builtins.str = ...,
         key: _builtins.bytes = ...,
+        wait_absent_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "namespace", b"namespace", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "namespace", b"namespace", "topic", b"topic", "wait_absent_ms", b"wait_absent_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3658,6 +3662,9 @@ class Watch(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     DELETIONS_FROM_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
+    """If set, the node may omit the events of other keys. It still sends some, so that the observer's position advances."""
     @_builtins.property
     def deletions_from(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """For each partition, the first offset at which a tombstone may delete a value that the observer has received."""
@@ -3666,10 +3673,11 @@ class Watch(_message.Message):
         self,
         *,
         deletions_from: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deletions_from", b"deletions_from"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deletions_from", b"deletions_from", "key", b"key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

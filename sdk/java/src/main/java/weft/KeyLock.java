@@ -30,9 +30,13 @@ public final class KeyLock implements AutoCloseable {
   private static final String ID_HEADER = "weft-lock-id";
   private static final int RETRY_MS = 100;
 
+  /** How long a node holds the lookup of a locked key. */
+  private static final int WAIT_MS = 1000;
+
   /** The part of a {@link KeyValueStore} that a lock uses. */
   interface Store {
-    CompletableFuture<GetKeyResponse> lookUp(byte[] key);
+    /** Waits for up to {@code waitMs} while the key has a value. */
+    CompletableFuture<GetKeyResponse> lookUp(byte[] key, int waitMs);
 
     CompletableFuture<Long> write(WeftEvent.Builder event, Condition condition, Duration timeout);
   }
@@ -110,7 +114,7 @@ public final class KeyLock implements AutoCloseable {
     Deadline deadline = Deadline.after(timeoutMs, TimeUnit.MILLISECONDS);
     while (!deadline.isExpired()) {
       try {
-        if (tryWrite(deadline)) {
+        if (tryWrite(waits ? WAIT_MS : 0, deadline)) {
           if (isHeld()) {
             token = offset;
             client.track(client.locks, this);
@@ -153,17 +157,21 @@ public final class KeyLock implements AutoCloseable {
     return sentNanos + ttlNanos / 10 * 9 - System.nanoTime();
   }
 
-  /** Returns false if the key has another holder. */
-  private boolean tryWrite(Deadline deadline) {
-    GetKeyResponse current = lookUp(deadline);
-    if (current.hasLatest() && !adopt(current)) {
-      return false;
-    }
-    synchronized (this) {
-      sentNanos = System.nanoTime();
-    }
+  /** Returns false if the key has another holder for {@code waitMs}. */
+  private boolean tryWrite(int waitMs, Deadline deadline) {
     Condition absent = Condition.newBuilder().setAbsent(true).build();
-    return write(event.toBuilder(), current.hasLatest() ? unchanged() : absent, deadline);
+    while (true) {
+      GetKeyResponse current = lookUp(waitMs, deadline);
+      if (current.hasLatest() && !adopt(current)) {
+        return false;
+      }
+      synchronized (this) {
+        sentNanos = System.nanoTime();
+      }
+      if (write(event.toBuilder(), current.hasLatest() ? unchanged() : absent, deadline)) {
+        return true;
+      }
+    }
   }
 
   /** Returns whether this lock has written the key's value, possibly without its receipt. */
@@ -199,7 +207,7 @@ public final class KeyLock implements AutoCloseable {
           // A late receipt must not revive a lock that has run out.
           sentNanos = isHeld() ? startNanos : sentNanos;
         }
-      } else if (!adopt(lookUp(deadline))) {
+      } else if (!adopt(lookUp(0, deadline))) {
         lose();
       }
     } catch (WeftException error) {
@@ -222,7 +230,7 @@ public final class KeyLock implements AutoCloseable {
     boolean isOwn = true;
     while (isOwn && !write(tombstone, unchanged(), deadline)) {
       // A renewal may have been in flight.
-      isOwn = adopt(lookUp(deadline));
+      isOwn = adopt(lookUp(0, deadline));
     }
   }
 
@@ -244,10 +252,12 @@ public final class KeyLock implements AutoCloseable {
     }
   }
 
-  private GetKeyResponse lookUp(Deadline deadline) {
+  private GetKeyResponse lookUp(int waitMs, Deadline deadline) {
     return EventLoop.await(
         loop.withDeadline(
-            store.lookUp(event.keyBytes()), remainingMs(deadline), "the lock's key was not read"));
+            store.lookUp(event.keyBytes(), waitMs),
+            remainingMs(deadline),
+            "the lock's key was not read"));
   }
 
   private static long remainingMs(Deadline deadline) {

@@ -70,7 +70,7 @@ public final class KeyValueStore {
 
   /** Like {@link #get(String)}, with a binary key. */
   public CompletableFuture<Optional<ObservedEvent>> get(byte[] key) {
-    return client.connections.loop.expose(lookUp(key).thenApply(this::latest));
+    return client.connections.loop.expose(lookUp(key, 0).thenApply(this::latest));
   }
 
   /** Sets a key's value. */
@@ -133,9 +133,10 @@ public final class KeyValueStore {
   /** Like {@link #watch(String)}, with a binary key. */
   public EventStream<ObservedEvent> watch(byte[] key) {
     ByteString watched = ByteString.copyFrom(key);
-    GetKeyResponse current = EventLoop.await(lookUp(key));
+    GetKeyResponse current = EventLoop.await(lookUp(key, 0));
     SubscribeOpen.Builder open =
         watchRequest()
+            .setWatch(Watch.newBuilder().setKey(watched))
             .setTopicId(current.getTopicId())
             .setStart(StartAt.START_AT_OFFSET)
             .putOffsets(current.getPartition(), current.getEndOffset())
@@ -155,8 +156,8 @@ public final class KeyValueStore {
     KeyLock.Store store =
         new KeyLock.Store() {
           @Override
-          public CompletableFuture<GetKeyResponse> lookUp(byte[] key) {
-            return KeyValueStore.this.lookUp(key);
+          public CompletableFuture<GetKeyResponse> lookUp(byte[] key, int waitMs) {
+            return KeyValueStore.this.lookUp(key, waitMs);
           }
 
           @Override
@@ -181,12 +182,13 @@ public final class KeyValueStore {
     return timeToLive == null ? event : event.timeToLive(timeToLive);
   }
 
-  private CompletableFuture<GetKeyResponse> lookUp(byte[] key) {
+  private CompletableFuture<GetKeyResponse> lookUp(byte[] key, int waitMs) {
     GetKeyRequest request =
         GetKeyRequest.newBuilder()
             .setTopic(topic)
             .setNamespace(client.namespace())
             .setKey(ByteString.copyFrom(key))
+            .setWaitAbsentMs(waitMs)
             .build();
     return UnaryCall.idempotent(
             client.connections, EventsGrpc.getGetKeyMethod(), request, readTimeoutMs())

@@ -32,7 +32,7 @@ public class KeyLockTest {
     }
 
     @Override
-    public CompletableFuture<GetKeyResponse> lookUp(byte[] key) {
+    public CompletableFuture<GetKeyResponse> lookUp(byte[] key, int waitMs) {
       GetKeyResponse.Builder response = GetKeyResponse.newBuilder();
       if (hasValue()) {
         int last = log.size() - 1;
