@@ -19,6 +19,7 @@ mod calls;
 mod closed_loop;
 mod counts;
 mod events;
+mod features;
 mod figure;
 mod growth;
 mod http;
@@ -84,6 +85,11 @@ enum Bench {
     Mirror(kafka::mirror::Args),
     /// Compare the Python, TypeScript, Go and Java SDKs with the NATS client for each language.
     Sdk(peers::sdks::Args),
+    /// Time each feature through each interface, as a ratio to a peer or to the plain path. Prints the worst rows first.
+    Features(features::Args),
+    /// Run the Rust SDK's driver, which `features` starts.
+    #[command(hide = true)]
+    SdkDriver,
     /// Count instructions, task polls, allocations, system calls and disk bytes per operation, on real nodes under Valgrind.
     Counts(counts::Args),
     /// Run the echo server that the call benchmarks use.
@@ -110,6 +116,8 @@ async fn main() -> Result<ExitCode> {
         Bench::Kafka(args) => kafka::run(args).await,
         Bench::Mirror(args) => kafka::mirror::run(args).await,
         Bench::Sdk(args) => peers::sdks::run(args).await,
+        Bench::Features(args) => features::run(args).await,
+        Bench::SdkDriver => weft_e2e::sdk_driver::run().await,
         Bench::Counts(args) => return counts::run(args).await,
         Bench::Echo { protocol } => calls::echo(protocol).await,
     }?;

@@ -5,7 +5,9 @@
 pub mod cluster;
 pub mod counter_store;
 pub mod crypto;
+pub mod driver;
 pub mod exposition;
 pub mod machine;
 pub mod metrics;
 pub mod ports;
+pub mod sdk_driver;

@@ -47,7 +47,6 @@ mod python_harness;
 mod report;
 mod rolling_restart;
 mod sdk;
-mod sdk_driver;
 mod steady_load;
 mod thrift;
 mod tls;
@@ -175,7 +174,7 @@ async fn main() -> ExitCode {
         Check::DurableCalls(args) => durable_calls::run(args).await.print(),
         Check::Sdk(args) => sdk::run(args).await.print(),
         Check::BrokenLink => sdk::broken_link::run().await.print(),
-        Check::SdkDriver => match sdk_driver::run().await {
+        Check::SdkDriver => match weft_e2e::sdk_driver::run().await {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("{error:#}");

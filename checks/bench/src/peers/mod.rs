@@ -1,8 +1,8 @@
 //! Weft and its peers in alternating rounds: NATS and Kafka for events, nginx, HAProxy and Envoy for calls.
 
 mod kafka;
-mod nats;
-mod nats_client;
+pub(crate) mod nats;
+pub(crate) mod nats_client;
 pub(crate) mod sdks;
 
 use std::path::PathBuf;

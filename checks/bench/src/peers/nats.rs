@@ -32,7 +32,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If NATS is missing, explains how to install it.
-pub(super) fn find() -> Result<(String, bool)> {
+pub(crate) fn find() -> Result<(String, bool)> {
     installed(PROGRAM, "install the package `nats-server`")?;
     let output = Command::new(PROGRAM).arg("--version").output().context("run nats-server --version")?.stdout;
     let output = String::from_utf8_lossy(&output);
@@ -45,7 +45,7 @@ fn can_sync(version: &str) -> bool {
 }
 
 /// The NATS servers, which are killed on drop.
-pub(super) struct Nats {
+pub(crate) struct Nats {
     servers: Vec<Process>,
     /// The client addresses. The server at index `i` is named `n{i}`.
     addresses: Vec<String>,
@@ -54,7 +54,7 @@ pub(super) struct Nats {
 
 impl Nats {
     /// With `syncs`, the servers sync each write before acknowledging it.
-    pub(super) fn start(syncs: bool) -> Result<Nats> {
+    pub(crate) fn start(syncs: bool) -> Result<Nats> {
         let directory = TempDir::with_prefix("weft-bench-nats-").context("create a directory for the servers")?;
         let mut addresses: Vec<String> = free_ports(6)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let peers = addresses.split_off(3);
@@ -78,12 +78,12 @@ impl Nats {
         Ok(Nats { servers, addresses, _directory: directory })
     }
 
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.servers.iter().flat_map(Process::tree).collect()
     }
 
     /// Creates a stream for the subject `name`, and returns its leader's address.
-    pub(super) async fn stream(&self, name: &str) -> Result<&str> {
+    pub(crate) async fn stream(&self, name: &str) -> Result<&str> {
         waits_for("a stream with a leader");
         let config = json!({"name": name, "subjects": [name], "num_replicas": 3, "storage": "file"});
         let create = async || {
@@ -107,7 +107,7 @@ impl Nats {
 
     /// Keeps `in_flight` individually acknowledged publishes in flight over all connections. Warms up first for a fifth
     /// of `time`. Like a producer of Weft, each connection publishes to all `streams`.
-    pub(super) async fn single(
+    pub(crate) async fn single(
         &self,
         event_bytes: usize,
         streams: u32,
@@ -145,7 +145,7 @@ impl Nats {
     }
 
     /// Runs the workload of `latency::end_to_end`, with a push consumer that does not ack.
-    pub(super) async fn end_to_end(&self, time: Duration) -> Result<Figure> {
+    pub(crate) async fn end_to_end(&self, time: Duration) -> Result<Figure> {
         let stream = unique_name("end-to-end");
         let inbox = unique_name("observer");
         let leader = self.stream(&stream).await?;

@@ -8,22 +8,22 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// The first line that a client sends.
-pub(super) const HELLO: &str = "CONNECT {\"verbose\":false}\r\n";
+pub(crate) const HELLO: &str = "CONNECT {\"verbose\":false}\r\n";
 
 /// Encodes a publish whose reply goes to `inbox`.
-pub(super) fn publish(subject: &str, inbox: &str, data: &[u8]) -> Vec<u8> {
+pub(crate) fn publish(subject: &str, inbox: &str, data: &[u8]) -> Vec<u8> {
     [format!("PUB {subject} {inbox} {}\r\n", data.len()).as_bytes(), data, b"\r\n"].concat()
 }
 
 /// A message received on an inbox.
-pub(super) struct Message {
-    pub(super) subject: Bytes,
-    pub(super) data: Bytes,
+pub(crate) struct Message {
+    pub(crate) subject: Bytes,
+    pub(crate) data: Bytes,
 }
 
 impl Message {
     /// Fails unless this message acknowledges a stored event.
-    pub(super) fn receipt(&self) -> Result<()> {
+    pub(crate) fn receipt(&self) -> Result<()> {
         // An error response also names the stream, but only after its `error` field.
         ensure!(
             self.data.starts_with(b"{\"stream\""),
@@ -35,14 +35,14 @@ impl Message {
 }
 
 /// A connection that is subscribed to its inbox. It ignores pings, which a server tolerates for minutes.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     io: TcpStream,
     inbox: String,
     buffer: BytesMut,
 }
 
 impl Connection {
-    pub(super) async fn open(address: &str, inbox: &str) -> Result<Connection> {
+    pub(crate) async fn open(address: &str, inbox: &str) -> Result<Connection> {
         let io = TcpStream::connect(address).await.context("connect to NATS")?;
         io.set_nodelay(true)?;
         let mut connection = Connection { io, inbox: inbox.to_owned(), buffer: BytesMut::new() };
@@ -50,12 +50,12 @@ impl Connection {
         Ok(connection)
     }
 
-    pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<()> {
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<()> {
         self.io.write_all(bytes).await.context("write to NATS")
     }
 
     /// Calls the JetStream API. No other message may arrive on the inbox meanwhile.
-    pub(super) async fn request(&mut self, subject: &str, body: &Value) -> Result<Value> {
+    pub(crate) async fn request(&mut self, subject: &str, body: &Value) -> Result<Value> {
         self.send(&publish(subject, &self.inbox, body.to_string().as_bytes())).await?;
         let response: Value = serde_json::from_slice(&self.next().await?.data).context("parse the response")?;
         ensure!(response["error"].is_null(), "{subject}: {}", response["error"]);
@@ -63,7 +63,7 @@ impl Connection {
     }
 
     /// Waits for the next message.
-    pub(super) async fn next(&mut self) -> Result<Message> {
+    pub(crate) async fn next(&mut self) -> Result<Message> {
         loop {
             if let Some(message) = self.buffered()? {
                 return Ok(message);
@@ -74,7 +74,7 @@ impl Connection {
     }
 
     /// Returns the next message if it is already buffered.
-    pub(super) fn buffered(&mut self) -> Result<Option<Message>> {
+    pub(crate) fn buffered(&mut self) -> Result<Option<Message>> {
         take(&mut self.buffer)
     }
 }

@@ -11,7 +11,7 @@ use weft_kafka_wire::{ErrorCode, Request, decode_response, encode_request};
 use crate::closed_loop::LoadClient;
 
 /// The records that count as one request of the closed loop, however many fetches they take.
-pub(super) const RECORDS_PER_REQUEST: u64 = 10_000;
+pub(crate) const RECORDS_PER_REQUEST: u64 = 10_000;
 /// The default of Kafka's consumer.
 const PARTITION_BYTES: i32 = 1 << 20;
 /// The size of a record batch's base offset and length, and the position of its last offset delta.
@@ -19,7 +19,7 @@ const PREFIX_BYTES: usize = 12;
 const LAST_OFFSET_DELTA_AT: usize = 23;
 
 /// Reads some partitions from their leader, and starts again at their end.
-pub(super) struct KafkaFetcher {
+pub(crate) struct KafkaFetcher {
     connection: TcpStream,
     request: FetchRequest,
     /// Records that are fetched, but not yet counted.
@@ -28,7 +28,7 @@ pub(super) struct KafkaFetcher {
 
 impl KafkaFetcher {
     /// Divides a topic's partitions among about `count` fetchers.
-    pub(super) async fn for_topic(bootstrap: &str, topic: &str, count: usize) -> Result<Vec<KafkaFetcher>> {
+    pub(crate) async fn for_topic(bootstrap: &str, topic: &str, count: usize) -> Result<Vec<KafkaFetcher>> {
         let request = MetadataRequest { topics: Some(vec![MetadataRequestTopic::named(topic)]), ..Default::default() };
         let metadata = call(&mut TcpStream::connect(bootstrap).await?, &request).await?;
         let partitions = &metadata.topics.first().context("the response has no topic")?.partitions;
@@ -42,6 +42,15 @@ impl KafkaFetcher {
             }
         }
         Ok(fetchers)
+    }
+
+    /// Reads each partition once, and returns the number of records.
+    pub(crate) async fn fetch_to_end(&mut self) -> Result<u64> {
+        while !self.request.topics[0].partitions.is_empty() {
+            self.fetch().await?;
+            self.request.topics[0].partitions.retain(|position| position.fetch_offset != 0);
+        }
+        Ok(self.surplus)
     }
 
     async fn fetch(&mut self) -> Result<()> {

@@ -3,7 +3,7 @@
 //! Shares of CPU time hold on a small machine, but show neither lock contention nor cache traffic. Client workers and blocking threads
 //! take turns at whatever is ready, so their serial work is measured by task instead of by thread.
 
-mod kafka_fetcher;
+pub(crate) mod kafka_fetcher;
 mod workloads;
 
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use super::Suite;
-use super::driver::{DriverClient, event, position};
+use weft_e2e::driver::{DriverClient, event, position};
 
 pub(super) async fn tls_and_namespace(suite: &Suite, plain: &DriverClient<'_>) -> Result<()> {
     let options = json!({ "tls_ca": suite.ca_file, "namespace": "shop" });

@@ -15,11 +15,11 @@ use weft_e2e::cluster::{Cluster, KAFKA_LISTENER, SMALL_DATA_DIRS};
 use weft_e2e::machine;
 use weft_sdk::Client;
 
-use super::driver::{Driver, DriverClient, Language, encoded};
 use super::failover::{LOAD_MARGIN, Workload, WorkloadOptions};
 use super::services::{LEASE_DEFAULT_MS, service_name};
 use crate::report::Report;
 use crate::{harness, kafka};
+use weft_e2e::driver::{Driver, DriverClient, Language, encoded};
 
 /// Set in the process that runs inside the namespace.
 const INSIDE: &str = "WEFT_E2E_BROKEN_LINK";

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Suite;
-use super::driver::{DriverClient, Operation, directed, encoded, event, position};
+use weft_e2e::driver::{DriverClient, Operation, directed, encoded, event, position};
 
 pub(super) fn handle(client: &DriverClient<'_>, topic: &str) -> Operation {
     client.start("consume", json!({ "topics": [topic], "group": "g", "mode": "handler", "concurrency": 2 }))

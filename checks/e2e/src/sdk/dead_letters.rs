@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_sdk::StartAt;
 
-use super::driver::{DriverClient, directed, encoded, event};
 use super::{Suite, TIMEOUT};
+use weft_e2e::driver::{DriverClient, directed, encoded, event};
 
 /// The events that share a batch with poison events are handled, whatever the group's delivery limit.
 pub(super) async fn poisoned_batch(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {

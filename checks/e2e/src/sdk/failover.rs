@@ -12,12 +12,12 @@ use tokio::time::sleep;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::Client;
 
-use super::driver::{DriverClient, Operation, encoded, event, position};
 use super::log::Log;
 use super::outputs::{check_outputs, forwarded};
 use super::relay::Relay;
 use super::{Suite, TIMEOUT, jobs, services};
 use crate::report::Report;
+use weft_e2e::driver::{DriverClient, Operation, encoded, event, position};
 
 /// The documented time from a node going silent until new events are published and consumed again.
 const RECOVERY_MAX: Duration = Duration::from_secs(5);

@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_sdk::{Compression, StartAt};
 
-use super::driver::{DriverClient, directed, encoded, event, position};
 use super::log::Log;
 use super::relay::Relay;
 use super::{Suite, TIMEOUT, consumers};
+use weft_e2e::driver::{DriverClient, directed, encoded, event, position};
 
 /// Less than any SDK's default timeout, and far more than the one that the scenario sets.
 const TIMED_OUT_MAX: Duration = Duration::from_secs(8);

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Suite;
-use super::driver::{DriverClient, Language, Operation, directed, encoded, event, position};
+use weft_e2e::driver::{DriverClient, Language, Operation, directed, encoded, event, position};
 
 /// Returns the arguments that name the job of a receipt.
 fn job_of(topic: &str, receipt: &Value) -> Value {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::driver::{DriverClient, Operation, directed, encoded, event, position};
 use super::{Suite, TIMEOUT};
+use weft_e2e::driver::{DriverClient, Operation, directed, encoded, event, position};
 
 /// Longer than any scenario.
 const ENDLESS_MS: &str = "600000";

@@ -7,9 +7,9 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use weft_sdk::StartAt;
 
-use super::driver::{DriverClient, encoded, event, position};
 use super::relay::Relay;
 use super::{Suite, TIMEOUT};
+use weft_e2e::driver::{DriverClient, encoded, event, position};
 
 pub(super) async fn operations(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1, "compacted": true })).await?;

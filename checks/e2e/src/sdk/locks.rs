@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Suite;
-use super::driver::{DriverClient, Operation, encoded};
 use super::relay::Relay;
+use weft_e2e::driver::{DriverClient, Operation, encoded};
 
 /// Long enough for a renewal on a busy machine.
 const TTL: Duration = Duration::from_secs(6);

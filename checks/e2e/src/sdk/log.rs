@@ -7,7 +7,7 @@ use serde_json::Value;
 use weft_sdk::{Client, StartAt};
 
 use super::TIMEOUT;
-use super::driver::{encoded, position};
+use weft_e2e::driver::{encoded, position};
 
 /// The payloads of acknowledged events, by partition and offset.
 #[derive(Default)]

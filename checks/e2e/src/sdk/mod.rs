@@ -4,7 +4,6 @@ mod access;
 pub(crate) mod broken_link;
 mod consumers;
 mod dead_letters;
-mod driver;
 mod failover;
 mod features;
 mod job_states;
@@ -23,7 +22,7 @@ mod switch;
 mod topics;
 mod zones;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use futures::future::join_all;
@@ -32,14 +31,11 @@ use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, WITH_ZONE, weft};
 use weft_sdk::{Client, Token};
 
-use self::driver::{Driver, DriverClient, Language};
 use self::failover::Fault;
 use self::nginx::{IDLE_TIMEOUTS, Nginx};
 use crate::harness;
 use crate::report::Report;
-
-/// The longest wait for anything that must happen.
-const TIMEOUT: Duration = Duration::from_secs(40);
+use weft_e2e::driver::{Driver, DriverClient, Language, TIMEOUT};
 
 /// Defects that the Python driver injects into its SDK.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -186,7 +182,11 @@ pub(crate) async fn run(args: Args) -> Report {
 async fn start(args: &Args, report: &mut Report) -> Result<()> {
     let mut drivers = Vec::new();
     for language in args.languages() {
-        drivers.push(Driver::start(*language, args.frame.how).await.with_context(|| format!("{language} driver"))?);
+        drivers.push(
+            Driver::start(*language, args.frame.how.and_then(|fault| clap::ValueEnum::to_possible_value(&fault)))
+                .await
+                .with_context(|| format!("{language} driver"))?,
+        );
     }
 
     let directory = TempDir::with_prefix("weft-e2e-sdk-").context("create a directory for credentials")?;

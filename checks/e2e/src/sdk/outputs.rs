@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_sdk::{Client, StartAt};
 
-use super::driver::{DriverClient, directed, encoded, event};
 use super::{Suite, TIMEOUT};
+use weft_e2e::driver::{DriverClient, directed, encoded, event};
 
 /// An event whose handler acks it with a copy for `output_topic`.
 pub(super) fn forwarded(key: &str, data: &str, output_topic: &str) -> Value {

@@ -6,9 +6,9 @@ use weft_batch::hashing::partition_with;
 use weft_sdk::Partitioner;
 
 use super::Suite;
-use super::driver::{DriverClient, encoded, event, position};
 use super::log::Log;
 use crate::report::Report;
+use weft_e2e::driver::{DriverClient, encoded, event, position};
 
 const EVENT_BYTES_MAX: usize = 8 << 20;
 

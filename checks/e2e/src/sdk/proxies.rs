@@ -7,11 +7,11 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::driver::{DriverClient, Operation, directed, encoded};
 use super::nginx::{IDLE_TIMEOUTS, Nginx};
 use super::recovery::{CERTIFICATE_LIFE, CertificateFiles, Subscribers};
 use super::relay::Relay;
 use super::{Suite, consumers, services};
+use weft_e2e::driver::{DriverClient, Operation, directed, encoded};
 
 async fn connect<'a>(suite: &Suite, admin: &DriverClient<'a>, address: &str) -> Result<DriverClient<'a>> {
     suite.connect(admin.driver, &admin.name, json!({ "servers": [address] })).await

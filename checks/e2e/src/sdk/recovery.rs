@@ -15,9 +15,9 @@ use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 use super::access::issue_token;
-use super::driver::{DriverClient, Operation, encoded, event};
 use super::relay::Relay;
 use super::{Suite, consumers};
+use weft_e2e::driver::{DriverClient, Operation, encoded, event};
 
 /// How long a problem lasts. A client makes several attempts meanwhile.
 const OUTAGE: Duration = Duration::from_millis(2_500);

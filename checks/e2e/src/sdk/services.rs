@@ -5,7 +5,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::Suite;
-use super::driver::{DriverClient, Operation, encoded};
+use weft_e2e::driver::{DriverClient, Operation, encoded};
 
 pub(super) const LEASE_DEFAULT_MS: u32 = 10_000;
 

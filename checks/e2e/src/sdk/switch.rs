@@ -14,10 +14,10 @@ use weft_proto::v1::MirrorPhase;
 use weft_sdk::Client;
 
 use super::TIMEOUT;
-use super::driver::{Driver, DriverClient, Operation, encoded};
 use super::failover::{LOAD_MARGIN, Workload, WorkloadOptions};
 use super::services::service_name;
 use crate::report::Report;
+use weft_e2e::driver::{Driver, DriverClient, Operation, encoded};
 
 /// The documented time from a switch until clients continue.
 const FOLLOW_MAX: Duration = Duration::from_secs(10);

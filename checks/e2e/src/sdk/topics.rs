@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Suite;
-use super::driver::{DriverClient, encoded, event, position};
 use super::relay::Relay;
+use weft_e2e::driver::{DriverClient, encoded, event, position};
 
 pub(super) async fn truncation(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 2 })).await?;

@@ -7,9 +7,9 @@ use futures::future::join_all;
 use serde_json::json;
 use weft_e2e::cluster::Cluster;
 
-use super::driver::{Driver, DriverClient, Operation, event, position};
 use super::{Suite, TIMEOUT};
 use crate::report::Report;
+use weft_e2e::driver::{Driver, DriverClient, Operation, event, position};
 
 const NEAR_INDEX: usize = 1;
 const NEAR_NODE: &str = "n2";

@@ -28,7 +28,7 @@ type Signal = oneshot::Receiver<()>;
 type StateChanges = Arc<Mutex<Vec<ConnectionState>>>;
 
 /// Runs commands from standard input until it ends.
-pub(crate) async fn run() -> Result<()> {
+pub async fn run() -> Result<()> {
     let mut driver = Driver::default();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let (connections, mut connected) = tokio::sync::mpsc::unbounded_channel();

@@ -12,16 +12,18 @@ use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::ValueEnum;
+use clap::builder::PossibleValue;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
-use super::{Break, TIMEOUT};
+/// How long any step may take.
+pub const TIMEOUT: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Language {
+pub enum Language {
     Rust,
     Python,
     Typescript,
@@ -30,11 +32,11 @@ pub(super) enum Language {
 }
 
 impl Language {
-    pub(super) const ALL: [Language; 5] =
+    pub const ALL: [Language; 5] =
         [Language::Rust, Language::Python, Language::Typescript, Language::Go, Language::Java];
 
     /// Builds the driver if necessary, and returns the command that starts it.
-    pub(super) async fn driver_command(self) -> Result<Command> {
+    pub async fn driver_command(self) -> Result<Command> {
         if self == Language::Rust {
             let mut command = Command::new(std::env::current_exe()?);
             command.arg("sdk-driver");
@@ -58,8 +60,8 @@ impl fmt::Display for Language {
 /// The receivers of a driver's output, by command ID. `None` after the driver has exited.
 type Routes = Arc<Mutex<Option<HashMap<u64, UnboundedSender<Value>>>>>;
 
-pub(super) struct Driver {
-    pub(super) language: Language,
+pub struct Driver {
+    pub language: Language,
     commands: UnboundedSender<String>,
     routes: Routes,
     next_id: AtomicU64,
@@ -67,9 +69,8 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) async fn start(language: Language, fault: Option<Break>) -> Result<Driver> {
+    pub async fn start(language: Language, fault: Option<PossibleValue>) -> Result<Driver> {
         let mut command = language.driver_command().await?;
-        let fault = fault.and_then(|fault| fault.to_possible_value());
         command.envs(fault.iter().map(|fault| ("WEFT_SDK_FAULT", fault.get_name())));
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let mut input = process.stdin.take().context("stdin is piped")?;
@@ -100,7 +101,7 @@ impl Driver {
         Ok(Driver { language, commands, routes, next_id: AtomicU64::new(1), _process: process })
     }
 
-    pub(super) async fn connect(&self, name: &str, options: Value) -> Result<DriverClient<'_>> {
+    pub async fn connect(&self, name: &str, options: Value) -> Result<DriverClient<'_>> {
         let client = DriverClient { driver: self, name: format!("{name}-{}", self.language) };
         client.call("connect", options).await?;
         Ok(client)
@@ -108,15 +109,15 @@ impl Driver {
 }
 
 /// An SDK client in a driver.
-pub(super) struct DriverClient<'a> {
-    pub(super) driver: &'a Driver,
+pub struct DriverClient<'a> {
+    pub driver: &'a Driver,
     /// Unique in the suite, so scenarios also use it to name their topics.
-    pub(super) name: String,
+    pub name: String,
 }
 
 impl DriverClient<'_> {
     /// Sends a command without waiting for its result.
-    pub(super) fn start(&self, op: &'static str, mut arguments: Value) -> Operation {
+    pub fn start(&self, op: &'static str, mut arguments: Value) -> Operation {
         let id = self.driver.next_id.fetch_add(1, Ordering::Relaxed);
         arguments["id"] = json!(id);
         arguments["op"] = json!(op);
@@ -130,24 +131,24 @@ impl DriverClient<'_> {
         Operation { id, op, messages }
     }
 
-    pub(super) async fn call(&self, op: &'static str, arguments: Value) -> Result<Value> {
+    pub async fn call(&self, op: &'static str, arguments: Value) -> Result<Value> {
         self.start(op, arguments).result().await
     }
 
     /// Creates the topic that is named after this client.
-    pub(super) async fn create_topic(&self, mut settings: Value) -> Result<&str> {
+    pub async fn create_topic(&self, mut settings: Value) -> Result<&str> {
         settings["topic"] = json!(self.name);
         self.call("create_topic", settings).await?;
         Ok(&self.name)
     }
 
     /// Publishes events, and returns a receipt or an error for each.
-    pub(super) async fn try_publish(&self, topic: &str, events: &[Value]) -> Result<Vec<Value>> {
+    pub async fn try_publish(&self, topic: &str, events: &[Value]) -> Result<Vec<Value>> {
         self.start("publish", json!({ "topic": topic, "events": events })).results(events.len()).await
     }
 
     /// Publishes events that must all be accepted.
-    pub(super) async fn publish(&self, topic: &str, events: &[Value]) -> Result<Vec<Value>> {
+    pub async fn publish(&self, topic: &str, events: &[Value]) -> Result<Vec<Value>> {
         let results = self.try_publish(topic, events).await?;
         match results.iter().find(|result| result["error"].is_object()) {
             Some(failed) => bail!("a publish failed: {failed}"),
@@ -156,7 +157,7 @@ impl DriverClient<'_> {
     }
 
     /// Repeats a command until its outcome satisfies `is_expected`.
-    pub(super) async fn call_until(
+    pub async fn call_until(
         &self,
         op: &'static str,
         arguments: Value,
@@ -173,29 +174,29 @@ impl DriverClient<'_> {
         }
     }
 
-    pub(super) async fn wait_for_state(&self, state: &str) -> Result<()> {
+    pub async fn wait_for_state(&self, state: &str) -> Result<()> {
         let has_state = |outcome: &Value| outcome["ok"]["state"] == state;
         self.call_until("state", json!({}), has_state).await.with_context(|| format!("wait for the state {state}"))
     }
 
     /// Sends `pause` or `resume` to a consumer.
-    pub(super) async fn control(&self, op: &'static str, consumer: &Operation) -> Result<()> {
+    pub async fn control(&self, op: &'static str, consumer: &Operation) -> Result<()> {
         self.call(op, json!({ "target": consumer.id })).await.map(drop)
     }
 
     /// Ends an operation that would otherwise run for ever.
-    pub(super) async fn stop(&self, operation: Operation) -> Result<()> {
+    pub async fn stop(&self, operation: Operation) -> Result<()> {
         self.call("stop", json!({ "target": operation.id })).await?;
         operation.result().await.map(drop)
     }
 
-    pub(super) async fn close(&self) -> Result<()> {
+    pub async fn close(&self) -> Result<()> {
         self.call("close", json!({})).await.map(drop)
     }
 }
 
 /// A command in progress.
-pub(super) struct Operation {
+pub struct Operation {
     id: u64,
     op: &'static str,
     messages: UnboundedReceiver<Value>,
@@ -210,14 +211,14 @@ impl Operation {
     }
 
     /// Returns the next notification. Fails if the operation ends.
-    pub(super) async fn notification(&mut self) -> Result<Value> {
+    pub async fn notification(&mut self) -> Result<Value> {
         let message = self.message().await?;
         ensure!(!is_final(&message), "{} ended early: {message}", self.op);
         Ok(message)
     }
 
     /// Returns the next notification of one kind, and skips the others.
-    pub(super) async fn next(&mut self, kind: &str) -> Result<Value> {
+    pub async fn next(&mut self, kind: &str) -> Result<Value> {
         loop {
             if let Some(value) = self.notification().await.with_context(|| format!("wait for `{kind}`"))?.get(kind) {
                 return Ok(value.clone());
@@ -226,12 +227,12 @@ impl Operation {
     }
 
     /// Fails if a message has arrived that was not read.
-    pub(super) fn expect_silence(&mut self) -> Result<()> {
+    pub fn expect_silence(&mut self) -> Result<()> {
         self.messages.try_recv().map_or(Ok(()), |message| bail!("{} printed {message}", self.op))
     }
 
     /// Waits for the end, and returns the final message.
-    pub(super) async fn outcome(mut self) -> Result<Value> {
+    pub async fn outcome(mut self) -> Result<Value> {
         loop {
             let message = self.message().await?;
             if is_final(&message) {
@@ -241,21 +242,21 @@ impl Operation {
     }
 
     /// Waits for the operation to succeed.
-    pub(super) async fn result(self) -> Result<Value> {
+    pub async fn result(self) -> Result<Value> {
         let op = self.op;
         let mut outcome = self.outcome().await?;
         outcome.get_mut("ok").map(Value::take).with_context(|| format!("{op} failed: {}", outcome["error"]))
     }
 
     /// Waits for the results of a publish of `count` events.
-    pub(super) async fn results(self, count: usize) -> Result<Vec<Value>> {
+    pub async fn results(self, count: usize) -> Result<Vec<Value>> {
         let results: Vec<Value> = serde_json::from_value(self.result().await?["results"].take())?;
         ensure!(results.len() == count, "{} results for {count} events", results.len());
         Ok(results)
     }
 
     /// Waits for the operation to fail with `code`. A publish may report the error for its first event instead.
-    pub(super) async fn fails_with(self, code: &str) -> Result<()> {
+    pub async fn fails_with(self, code: &str) -> Result<()> {
         let op = self.op;
         let outcome = self.outcome().await?;
         let error = outcome.get("error").unwrap_or(&outcome["ok"]["results"][0]["error"]);
@@ -269,21 +270,21 @@ fn is_final(message: &Value) -> bool {
 }
 
 /// Encodes a key or a payload for a driver.
-pub(super) fn encoded(bytes: impl AsRef<[u8]>) -> String {
+pub fn encoded(bytes: impl AsRef<[u8]>) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
 /// An event with only a key and a payload.
-pub(super) fn event(key: &str, data: impl AsRef<[u8]>) -> Value {
+pub fn event(key: &str, data: impl AsRef<[u8]>) -> Value {
     json!({ "key": encoded(key), "data": encoded(data) })
 }
 
 /// An event whose header tells the driver's handler what to do.
-pub(super) fn directed(key: &str, header: &str, value: &str) -> Value {
+pub fn directed(key: &str, header: &str, value: &str) -> Value {
     json!({ "key": encoded(key), "data": encoded(key), "headers": { header: value } })
 }
 
 /// The partition and offset of a receipt or an event. Drivers may omit zeros.
-pub(super) fn position(value: &Value) -> (u64, u64) {
+pub fn position(value: &Value) -> (u64, u64) {
     (value["partition"].as_u64().unwrap_or(0), value["offset"].as_u64().unwrap_or(0))
 }
