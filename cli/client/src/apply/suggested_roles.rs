@@ -42,6 +42,12 @@ pub(crate) fn write(
     } else {
         "Roles for the observed requests. Review them, and then run `weft apply --prune -f FILE`."
     });
+    if suggested.roles.iter().flat_map(|role| &role.granted_to).any(|to| to.starts_with("system:serviceaccount:")) {
+        text.extend([
+            "#\n",
+            &comment("Also remove the Helm value agents.namespaces, or the next upgrade restores its roles."),
+        ]);
+    }
     for note in &suggested.notes {
         text.extend(["#\n", &comment(note)]);
     }

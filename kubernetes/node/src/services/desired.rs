@@ -126,7 +126,12 @@ impl DesiredState {
         let proxied = offers.iter().filter(|(offer, _)| !offer.names[0].starts_with(names::TCP));
         let proxied = BTreeSet::from_iter(proxied.flat_map(|(offer, source)| source.closed_endpoints(offer, agents)));
         if !proxied.is_empty() {
+            let as_tcp = offers.iter().filter(|(offer, _)| offer.names[0].starts_with(names::TCP));
+            let as_tcp = BTreeSet::from_iter(as_tcp.map(|(offer, source)| (source.origin(), offer.number)));
             offers = wanted.offers(&sources, tenancy.registered, &proxied);
+            for (offer, source) in offers.iter_mut().filter(|(offer, _)| !offer.names[0].starts_with(names::TCP)) {
+                offer.follows_other_service = as_tcp.contains(&(source.origin(), offer.number));
+            }
         }
         // An implicit service must not take a name from an annotation.
         offers.sort_by_key(|(offer, _)| offer.implicit_port.is_some());
@@ -172,7 +177,10 @@ impl DesiredState {
         let mut offers = Vec::new();
         for source in sources {
             let origin = source.origin();
-            let port_names = port_names.remove(origin.as_str()).unwrap_or_default();
+            let mut port_names = port_names.remove(origin.as_str()).unwrap_or_default();
+            port_names.follow_renumbering(
+                source.service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default(),
+            );
             let is_proxied = |port: &str| {
                 let endpoints = || endpoints::of_port(source.service, source.slices, port);
                 !proxied.is_empty() && endpoints().iter().any(|endpoint| proxied.contains(&endpoint.address))
@@ -227,7 +235,11 @@ impl DesiredState {
             declaration.origins.push(origin.to_owned());
             declaration.is_implicit = offer.implicit_port.is_some();
             if tenancy.registered.supports(Feature::UndeclaredPorts) {
-                declaration.port = offer.implicit_port.unwrap_or_default().unsigned_abs();
+                if offer.implicit_port.is_some() || (!is_numbered(&name) && offer.port_names.contains(&name)) {
+                    declaration.port = offer.number.unsigned_abs();
+                    declaration.target_port.clone_from(&offer.target_port);
+                    declaration.follows_other_service = offer.follows_other_service;
+                }
                 // A role for one port must not reach the others of a service.
                 let is_only_port = declaration.origins.len() == 1 && is_at_home;
                 let others = offer.port_names.iter().filter(|other| is_only_port && **other != name);
@@ -346,8 +358,12 @@ fn remainder(
 
     let ServiceRecord { namespace, name, .. } = service.record();
     let is_reserved = !is_numbered(name) && registered.roles().any(|role| lists_service(role, namespace, name));
-    let port = if is_reserved { current.port } else { 0 };
-    (is_permissive || port != 0).then(|| ServiceDeclaration { is_permissive, port, ..ServiceDeclaration::default() })
+    let mut remainder = ServiceDeclaration { is_permissive, ..ServiceDeclaration::default() };
+    if is_reserved {
+        remainder.port = current.port;
+        remainder.target_port.clone_from(&current.target_port);
+    }
+    (is_permissive || remainder.port != 0).then_some(remainder)
 }
 
 /// Returns the namespaces and hosts of all HTTP routes.

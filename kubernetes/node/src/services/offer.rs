@@ -10,7 +10,7 @@ use weft_declarative::{ServiceConfig, nearest_key};
 use weft_proto::internal::v1::PutInstance;
 
 use super::desired::ORIGIN;
-use super::port_names::{PortNames, is_numbered};
+use super::port_names::{PortNames, is_numbered, target_of};
 use super::settings::{AnnotatedSettings, is_setting, setting_names};
 use crate::objects::{PREFIX, Service, ServicePort, is_tcp, text};
 
@@ -35,6 +35,11 @@ pub(super) struct ServiceOffer<'a> {
     pub(super) servers: Vec<String>,
     /// The port's number, if no annotation names the service.
     pub(super) implicit_port: Option<i32>,
+    /// The port's number, and the name or number of the pods' port behind it.
+    pub(super) number: i32,
+    pub(super) target_port: String,
+    /// Whether it is HTTP or gRPC only because another Service has the same closed port as that.
+    pub(super) follows_other_service: bool,
     /// The names by which roles can list the port, whichever service it is.
     pub(super) port_names: Vec<String>,
     /// The annotations that are service settings, or misspellings of those, without the prefix.
@@ -102,6 +107,9 @@ impl<'a> ServiceOffer<'a> {
                     .map(|account| format!("{SERVICE_ACCOUNT}{namespace}:{account}"))
                     .collect(),
                 implicit_port: None,
+                number: port.port,
+                target_port: target_of(port),
+                follows_other_service: false,
                 port_names: if has_agents { registered.tcp_names(name, port) } else { Vec::new() },
                 settings: Vec::new(),
             }

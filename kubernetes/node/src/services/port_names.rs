@@ -1,17 +1,22 @@
 //! Names the ports of a Service that no annotation names. Roles refer to these names, so no edit may move one to another port.
 //!
 //! A port is `tcp:store.80`, unless it got the short name `tcp:store` when its Service joined the mesh. While a role lists a short name, it
-//! stays reserved for its port's number, also after its Service is gone.
+//! stays reserved for its port, also after its Service is gone.
 
 use std::collections::BTreeMap;
 
 use weft_cluster_registry::registry::{State, names};
 
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
 use crate::objects::{ServicePort, text};
 
 /// The registered services of one Service's ports. Each has its port's number, unless it is from level 6 and has no aliases yet.
 #[derive(Default)]
-pub(super) struct PortNames<'a>(BTreeMap<&'a str, Option<i32>>);
+pub(super) struct PortNames<'a> {
+    numbers: BTreeMap<&'a str, Option<i32>>,
+    targets: BTreeMap<&'a str, &'a str>,
+}
 
 impl<'a> PortNames<'a> {
     /// Returns the names of all Services, by `namespace/name`.
@@ -32,23 +37,37 @@ impl<'a> PortNames<'a> {
             let service = record.name.rsplit(':').next().unwrap_or_default();
             let origin =
                 declaration.origins.first().cloned().unwrap_or_else(|| format!("{}/{service}", record.namespace));
-            all.entry(origin).or_default().0.insert(&record.name, port);
+            let own = all.entry(origin).or_default();
+            own.numbers.insert(&record.name, port);
+            own.targets.insert(&record.name, &declaration.target_port);
         }
         all
+    }
+
+    /// Passes a short name whose number is gone to the only port that leads to the same port of the pods.
+    pub(super) fn follow_renumbering(&mut self, ports: &[ServicePort]) {
+        for (name, number) in self.numbers.iter_mut().filter(|(name, _)| !is_numbered(name)) {
+            let successors = Vec::from_iter(ports.iter().filter(|port| target_of(port) == self.targets[name]));
+            if let [successor] = successors[..]
+                && ports.iter().all(|port| Some(port.port) != *number)
+            {
+                *number = Some(successor.port);
+            }
+        }
     }
 
     /// Returns the TCP service that a port is now.
     pub(super) fn tcp_name_of(&self, port: &ServicePort) -> Option<&'a str> {
         let is_port =
             |(name, holder): &(&&str, &Option<i32>)| name.starts_with(names::TCP) && **holder == Some(port.port);
-        self.0.iter().find(is_port).map(|(name, _)| *name)
+        self.numbers.iter().find(is_port).map(|(name, _)| *name)
     }
 
     /// Returns the names of a port as a TCP service: the one with its number, and the short one if it has that.
     pub(super) fn tcp_names(&self, service: &str, port: &ServicePort) -> Vec<String> {
         let short = format!("{}{service}", names::TCP);
         let mut names = vec![format!("{short}.{}", port.port)];
-        if self.0.get(short.as_str()) == Some(&Some(port.port)) {
+        if self.numbers.get(short.as_str()) == Some(&Some(port.port)) {
             names.push(short);
         }
         names
@@ -60,15 +79,26 @@ impl<'a> PortNames<'a> {
         let numbered = format!("{short}.{}", port.port);
         // The order of the ports never decides. Nor does a TCP port's name, because a Service that is created again has no history.
         let is_main = is_alone || matches!((prefix, text(&port.name)), ("", "grpc") | (names::HTTP, "http"));
-        let has_short_name = match self.0.get(short.as_str()) {
-            _ if self.0.contains_key(numbered.as_str()) => false,
+        let has_short_name = match self.numbers.get(short.as_str()) {
+            _ if self.numbers.contains_key(numbered.as_str()) => false,
             Some(Some(holder)) => *holder == port.port,
             Some(None) => is_main,
-            None if self.0.is_empty() => is_main,
+            None if self.numbers.is_empty() => is_main,
             // A port that changes its protocol keeps the form of its name.
-            None => is_main && self.0.iter().any(|(name, holder)| !is_numbered(name) && *holder == Some(port.port)),
+            None => {
+                is_main && self.numbers.iter().any(|(name, holder)| !is_numbered(name) && *holder == Some(port.port))
+            }
         };
         if has_short_name { short } else { numbered }
+    }
+}
+
+/// Returns the name or number of the pods' port behind a Service's port.
+pub(super) fn target_of(port: &ServicePort) -> String {
+    match &port.target_port {
+        Some(IntOrString::String(name)) => name.clone(),
+        Some(IntOrString::Int(number)) => number.to_string(),
+        None => port.port.to_string(),
     }
 }
 

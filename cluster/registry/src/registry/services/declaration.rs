@@ -85,9 +85,14 @@ impl State {
 fn check_declaration(namespace: &str, service: &str, declaration: &ServiceDeclaration) -> Result<(), Error> {
     names::check("namespace", namespace).map_err(invalid)?;
     names::check_service("service", service).map_err(invalid)?;
-    let ServiceDeclaration { origins, routes, settings, aliases, servers, port_names, .. } = declaration;
+    let ServiceDeclaration { origins, routes, settings, aliases, servers, port_names, target_port, .. } = declaration;
     if aliases.len() + servers.len() + port_names.len() > NAMES_MAX
-        || aliases.iter().chain(servers).chain(port_names).any(|name| name.len() > NODE_TEXT_BYTES_MAX)
+        || aliases
+            .iter()
+            .chain(servers)
+            .chain(port_names)
+            .chain([target_port])
+            .any(|name| name.len() > NODE_TEXT_BYTES_MAX)
     {
         return Err(invalid(format!(
             "a service can declare {NAMES_MAX} aliases and servers of {NODE_TEXT_BYTES_MAX} bytes each"

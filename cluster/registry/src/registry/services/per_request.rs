@@ -66,7 +66,9 @@ impl Service {
     /// Returns whether it is an undeclared port that would lose its balancing, its callers or a trustworthy `weft-principal` as TCP.
     pub fn relies_on_requests(&self) -> bool {
         let name = &self.record().name;
-        self.is_implicit() && (names::is_grpc(name) || (self.is_closed() && name.starts_with(names::HTTP)))
+        let is_own_choice =
+            self.record().declaration.as_ref().is_some_and(|it| it.is_implicit && !it.follows_other_service);
+        is_own_choice && (names::is_grpc(name) || (self.is_closed() && name.starts_with(names::HTTP)))
     }
 
     fn is_closed(&self) -> bool {

@@ -62,8 +62,14 @@ fn aliases_and_servers_need_level_5_and_keep_their_bytes() {
 
 #[test]
 fn the_names_of_ports_need_level_7_and_keep_their_bytes() {
-    let declaration = ServiceDeclaration { port: 80, port_names: vec!["a".into()], ..Default::default() };
-    assert_eq!(declaration.encode_to_vec(), [0x40, 80, 0x4a, 1, b'a']);
+    let declaration = ServiceDeclaration {
+        port: 80,
+        port_names: vec!["a".into()],
+        target_port: "t".into(),
+        follows_other_service: true,
+        ..Default::default()
+    };
+    assert_eq!(declaration.encode_to_vec(), [0x40, 80, 0x4a, 1, b'a', 0x52, 1, b't', 0x58, 1]);
     let declare = DeclareService { declaration: Some(declaration), ..DeclareService::default() };
     assert_eq!(crate::registry::command(Command::DeclareService(declare)).level, 7);
 }

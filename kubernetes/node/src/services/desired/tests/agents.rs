@@ -377,7 +377,8 @@ fn a_role_with_methods_locks_out_no_caller_of_a_closed_tcp_port() {
 fn a_role_keeps_its_port_through_every_change_of_the_service() {
     use weft_cluster_registry::access::lists_service;
     use weft_proto::v1::{Permission, Role};
-    // Each version of the Service lists its ports. `=` annotates one as HTTP, and `-` deletes the Service.
+    // Each version of the Service lists its ports. `=` annotates one as HTTP and `+` as TCP, and `-` deletes the Service. Port 70 leads to the
+    // pods' port 80.
     for (called, versions, expected) in [
         ("tcp:cart", "80, -, 90", ""),
         ("tcp:cart", "80, -, 90 80", "80"),
@@ -385,6 +386,10 @@ fn a_role_keeps_its_port_through_every_change_of_the_service() {
         ("tcp:cart", "80, 90 80=", "80"),
         ("tcp:cart", "80, 90 80=, 90 80", "80"),
         ("tcp:cart", "80, 90= 80=", ""),
+        ("tcp:cart", "80, 80=, 80+, 90 80", "80"),
+        ("tcp:cart", "80, 90 70", "70"),
+        ("tcp:cart", "80, -, 70", "70"),
+        ("tcp:cart", "80, 70 80", "80"),
         ("tcp:cart.80", "80", "80"),
         ("tcp:cart.80", "80, -, 90 80=", "80"),
     ] {
@@ -399,9 +404,11 @@ fn a_role_keeps_its_port_through_every_change_of_the_service() {
         shop.at_level_7(|state| state.roles.push(role.clone()));
         shop.start_announced(1, true);
         for version in versions.split(", ") {
-            let numbers = version.split(' ').filter_map(|port| port.trim_end_matches('=').parse::<u16>().ok());
-            let ports = Value::from_iter(numbers.map(|port| json!({"name": format!("p{port}"), "port": port})));
-            let declared = version.split(' ').filter(|port| port.ends_with('=')).map(|port| format!("{port}http:shop"));
+            let numbers = version.split(' ').filter_map(|port| port.trim_end_matches(['=', '+']).parse::<u16>().ok());
+            let port = |port| json!({"name": format!("p{port}"), "port": port, "targetPort": u16::max(port, 80)});
+            let ports = Value::from_iter(numbers.map(port));
+            let declared = version.split(' ').filter(|port| port.ends_with(['=', '+']));
+            let declared = declared.map(|port| port.replace('=', "=http:shop").replace('+', "=tcp:cart"));
             let annotations = json!({"weft.dev/ports": Vec::from_iter(declared).join(",")});
             let endpoint = json!({"addresses": ["10.1.0.1"], "targetRef": {"kind": "Pod", "name": "p1"}});
             let mut slice = EndpointSlice::clone(&slice("cart", "IPv4", json!([endpoint])));
@@ -416,7 +423,11 @@ fn a_role_keeps_its_port_through_every_change_of_the_service() {
             let others = service.record().declaration.iter().flat_map(|declaration| &declaration.port_names);
             others.chain([&service.record().name]).any(|name| lists_service(&role, "shop", name))
         };
-        assert_eq!(String::from_iter(["80", "90"].into_iter().filter(is_admitted)), expected, "{called}: {versions}");
+        assert_eq!(
+            String::from_iter(["70", "80", "90"].into_iter().filter(is_admitted)),
+            expected,
+            "{called}: {versions}"
+        );
     }
 }
 
@@ -454,10 +465,14 @@ fn a_second_service_gives_a_closed_declared_port_no_tcp_route() {
         let mut other = EndpointSlice::clone(&shop.slices[0]);
         other.metadata.labels = Some([(SERVICE_NAME.to_owned(), "other".to_owned())].into());
         shop.slices.push(Arc::new(other));
-        shop.services.push(service("other", json!({}), ports));
+        shop.services.push(service("other", json!({}), ports.clone()));
         for _ in 0..3 {
             shop.reconcile();
         }
         assert_eq!(shop.name_at("other:81"), expected);
+
+        shop.services[0] = service("cart", json!({}), ports);
+        assert!((0..6).any(|_| shop.reconcile() == 0), "the registry keeps changing");
+        assert_eq!([shop.name_at("cart:81"), shop.name_at("other:81")], ["tcp:cart", "tcp:other"]);
     }
 }
