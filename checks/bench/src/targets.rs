@@ -47,6 +47,7 @@ const TARGETS: &[Target] = &[
     target("equal groups", WITH_SYNC, RATE_RATIO, AtLeast(1.5)),
     target("secured gRPC", "two Envoys", CPU_RATIO, AtMost(0.6)),
     target("secured HTTP/1.1", "two Envoys", CPU_RATIO, AtMost(0.9)),
+    target("secured undeclared", "two Envoys", CPU_RATIO, AtMost(0.35)),
     target("secured", "two Envoys", "p50_us_ratio", AtMost(1.0)),
     target("secured", "idle agent", "private_mib", AtMost(8.0)),
     target("direct Redis, open", "two HAProxies", CPU_RATIO, AtMost(1.0)),

@@ -1,4 +1,4 @@
-//! Compares two ways to secure plaintext calls: agent, node and agent with TLS and roles, and two Envoys with mutual TLS.
+//! Compares two ways to secure plaintext calls: two agents with TLS and roles, through a node if the protocol is declared, and two Envoys with mutual TLS.
 
 use std::fs;
 use std::path::Path;
@@ -6,8 +6,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use futures::future::try_join_all;
 use tempfile::TempDir;
+use weft_common::instance_metadata::{AGENT_DOMAIN, GRANTS_KEY};
 use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, binary, weft};
+use weft_sdk::{Client, InstanceBuilder, Token};
 
 use super::load::Load;
 use super::proxies::{Process, Proxy, free_address, start_echo};
@@ -28,6 +31,8 @@ const HTTP: [(&str, Load); 2] = [
     ("one call at a time", Load::Http { connections: 1, bytes: 100 }),
 ];
 
+const LARGE_TABLE: &str = "secured, 2,000 instances, idle agent";
+
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -44,15 +49,16 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new(&args.only);
     let time = args.time.each(2, 1);
-    for (prefix, protocol, loads) in
-        [("secured gRPC", Protocol::Grpc, GRPC), ("secured HTTP/1.1", Protocol::Http, HTTP)]
-    {
+    for (prefix, protocol, service, loads) in [
+        ("secured gRPC", Protocol::Grpc, SERVICE, GRPC),
+        ("secured HTTP/1.1", Protocol::Http, "http:echo", HTTP),
+        ("secured undeclared HTTP/1.1", Protocol::Http, "tcp:echo", HTTP),
+    ] {
         if !parts.wants(prefix) {
             continue;
         }
         let directory = TempDir::with_prefix("weft-bench-agents-").context("create a directory for certificates")?;
         let (_echo, echo) = start_echo(protocol)?;
-        let service = if protocol == Protocol::Grpc { SERVICE } else { "http:echo" };
         let (cluster, agents) = start_weft(&directory.path().join("weft"), &echo, service).await?;
         let mut own = ready_route("Weft", &agents, protocol).await?;
         let idle = format!("{prefix}, idle agent");
@@ -70,6 +76,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
             parts.run(&name, time * args.rounds * 2, || compare(&name, load, &routes, args.rounds, time)).await;
         }
     }
+    parts.run(LARGE_TABLE, Duration::from_secs(120), memory_with_large_table).await;
     super::databases::run(&mut parts, args.rounds, time).await?;
     parts.end(targets::print_measures)
 }
@@ -96,7 +103,7 @@ pub(super) async fn start_weft(directory: &Path, echo: &str, service: &str) -> R
     let connection = ["--server", &server, "--tls-ca", &ca, "--token-file"];
     let admin = |command: &[&str]| weft(&[&connection[..], &[admin_token.as_str()], command].concat());
     admin(&["service", "configure", service, "--create", "--alias", "echo:80"])?;
-    admin(&["role", "set", "bench", "--allow", "call", "--allow", "serve", "--service", service])?;
+    admin(&["role", "set", "bench", "--allow", "call", "--allow", "serve", "--service", &format!("{service}*")])?;
     fs::write(&token, admin(&["token", "create", "bench", "--role", "bench"])?)?;
 
     let agent = |flags: &[&str]| {
@@ -109,6 +116,33 @@ pub(super) async fn start_weft(directory: &Path, echo: &str, service: &str) -> R
         agent(&["--upstream", &format!("{address}=echo:80")])?,
     ];
     Ok((cluster, Proxy { address, processes }))
+}
+
+/// Measures agents that may call 100 services of 20 instances each. The instances are down, which does not change their entries.
+async fn memory_with_large_table() -> Result<Vec<Figure>> {
+    let directory = TempDir::with_prefix("weft-bench-agents-").context("create a directory for certificates")?;
+    let files = directory.path().join("weft");
+    let (_echo, echo) = start_echo(Protocol::Http)?;
+    let (cluster, agents) = start_weft(&files, &echo, "tcp:echo").await?;
+    let route = ready_route("Weft", &agents, Protocol::Http).await?;
+
+    let token = Token::follow(files.join("admin.token"))?;
+    let client = Client::builder().servers(cluster.addresses()).token(token).connect().await?;
+    let ca = fs::read_to_string(files.join("ca.pem"))?;
+    let closed_port = free_address()?.rsplit(':').next().unwrap_or_default().to_owned();
+    for service in 0..100 {
+        let instances = Vec::from_iter((1..=20).map(|host| {
+            let instance = client
+                .services()
+                .instance(&format!("tcp:echo-{service}"), &format!("127.1.{service}.{host}:{closed_port}"));
+            let instance =
+                instance.metadata(GRANTS_KEY, "true").metadata("weft.addresses", format!("10.1.{service}.{host}:80"));
+            instance.tls(&ca, format!("echo{AGENT_DOMAIN}")).ttl(Duration::ZERO)
+        }));
+        try_join_all(instances.iter().map(InstanceBuilder::register_once)).await?;
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    private_memory(LARGE_TABLE, &route.processes)
 }
 
 async fn ready_route(name: &'static str, proxy: &Proxy, protocol: Protocol) -> Result<Route> {

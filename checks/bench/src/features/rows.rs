@@ -46,8 +46,12 @@ async fn cost_at(servers: &[u32], operations: usize, work: impl Future<Output = 
 }
 
 impl Site {
-    pub(super) async fn cost(&self, operations: usize, work: impl Future<Output = Result<()>>) -> Result<Cost> {
-        cost_at(&self.cluster.pids(), operations, work).await
+    pub(super) fn cost(
+        &self,
+        operations: usize,
+        work: impl Future<Output = Result<()>>,
+    ) -> impl Future<Output = Result<Cost>> {
+        Box::pin(async move { cost_at(&self.cluster.pids(), operations, work).await })
     }
 
     /// Measures [`SEQUENTIAL`] operations, one after the other, after one that opens their streams.
