@@ -24,6 +24,7 @@ use weft_tunnel::messages::{
 };
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
+use crate::cut_off::CutOffNodes;
 use crate::nodes::{NodeDialer, RESPONSE_TIMEOUT, TunnelError};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,6 +47,7 @@ type OpenedControl = (String, Box<dyn Io>, TunnelResponse);
 pub(crate) struct ControlConnection {
     pub(crate) nodes: Arc<NodeDialer>,
     pub(crate) table: watch::Sender<Table>,
+    pub(crate) cut_off: CutOffNodes,
     state: Mutex<ControlState>,
     last_id: AtomicU64,
     /// The token of the last attempt to connect. Each attempt notifies it.
@@ -93,8 +95,6 @@ struct Session {
     silent_seconds: AtomicU32,
     /// `None` until the table is this node's.
     link: Mutex<Option<NodeLink>>,
-    /// The client addresses of the nodes that this one cannot reach.
-    unreachable_nodes: Mutex<Vec<String>>,
     closed: CancellationToken,
 }
 
@@ -161,6 +161,7 @@ impl ControlConnection {
         ControlConnection {
             nodes,
             table: watch::Sender::default(),
+            cut_off: CutOffNodes::default(),
             state: Mutex::default(),
             last_id: AtomicU64::new(0),
             attempted: watch::Sender::default(),
@@ -187,12 +188,6 @@ impl ControlConnection {
 
     pub(crate) fn link(&self) -> NodeLink {
         self.use_table().map_or(NodeLink::Current, |used| used.link)
-    }
-
-    /// Returns whether a node with a majority cannot reach the node at `address`.
-    pub(crate) fn is_cut_off(&self, address: &str) -> bool {
-        let Some(TableUse { link: NodeLink::Current, session: Some(session) }) = self.use_table() else { return false };
-        session.unreachable_nodes.lock().iter().any(|node| node == address)
     }
 
     /// Has a node count and supervise a connection that the tables have admitted, without waiting for it.
@@ -422,7 +417,6 @@ impl ControlConnection {
             waiting: Mutex::default(),
             silent_seconds: AtomicU32::new(0),
             link: Mutex::default(),
-            unreachable_nodes: Mutex::default(),
             closed: CancellationToken::new(),
         });
         let mut state = self.state.lock();
@@ -477,7 +471,9 @@ impl ControlConnection {
                 // The feed of a later connection has taken over.
                 Some(node_message::Kind::Table(_)) if session.closed.is_cancelled() => {}
                 Some(node_message::Kind::Table(change)) => {
-                    session.unreachable_nodes.lock().clone_from(&change.unreachable_nodes);
+                    if !change.is_isolated && !change.continues {
+                        self.cut_off.set_unreachable(&change.unreachable_nodes);
+                    }
                     let link = if change.is_isolated { NodeLink::Absent } else { NodeLink::Current };
                     if self.table.send_if_modified(|table| feed.receive(change, table)) {
                         *session.link.lock() = Some(link);

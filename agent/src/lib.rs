@@ -8,6 +8,7 @@
 mod bypasses;
 mod capture;
 mod control;
+mod cut_off;
 mod direct;
 mod heartbeats;
 mod inbound;

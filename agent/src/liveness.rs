@@ -1,7 +1,7 @@
 //! Ends the tunnels to a node that has gone silent. TCP would retransmit for 15 minutes, and a gRPC channel would wait as long.
 //!
-//! A node that accepts no connection may only be at its limit, so the cluster must confirm its loss. The tunnels to a node that is cut
-//! off end too once it has missed a change, because that may be a revocation.
+//! A node that accepts no connection may only be at its limit, so the cluster must confirm its loss. The same checks find the nodes that are
+//! [cut off](crate::cut_off).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use weft_host::Io;
 
 use crate::control::ControlConnection;
+use crate::nodes::NodeDialer;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -69,18 +70,26 @@ pub(crate) async fn check_periodically(control: Arc<ControlConnection>) {
     loop {
         sleep(CHECK_INTERVAL).await;
         let active = control.nodes.active.list();
-        join_all(active.iter().map(|(address, activity)| check(&control, address, activity))).await;
+        let unreachable = control.cut_off.unreachable();
+        tokio::join!(
+            join_all(active.iter().map(|(address, activity)| check(&control.nodes, address, activity))),
+            join_all(unreachable.iter().map(|(name, address)| check_unreachable(&control, name, address))),
+        );
     }
 }
 
-async fn check(control: &ControlConnection, address: &str, activity: &NodeActivity) {
-    let nodes = &control.nodes;
+async fn check_unreachable(control: &ControlConnection, name: &str, address: &str) {
     let version = control.table.borrow().version();
-    if control.is_cut_off(address) && nodes.is_behind(address, version).await {
+    let Some(is_behind) = control.nodes.is_behind(address, version).await else { return };
+    if control.cut_off.set_behind(name, is_behind)
+        && let Some((_, activity)) = control.nodes.active.list().into_iter().find(|(other, _)| other == address)
+    {
         tracing::warn!(address, "a node is cut off from its cluster; closing the connections through it");
-        return activity.lost.cancel();
+        activity.lost.cancel();
     }
+}
 
+async fn check(nodes: &NodeDialer, address: &str, activity: &NodeActivity) {
     let progress = &activity.progress;
     let is_overdue = progress.compare_exchange(WAITING, OVERDUE, Ordering::Relaxed, Ordering::Relaxed) == Err(OVERDUE);
     if !is_overdue && nodes.is_member(address) {

@@ -165,13 +165,11 @@ impl NodeDialer {
         responds
     }
 
-    /// Returns whether a node responds that it has no majority, and lacks changes that a table at `version` has.
-    pub(crate) async fn is_behind(&self, address: &str, version: TableVersion) -> bool {
+    /// Returns whether a node has no majority, and lacks changes that a table at `version` has. Returns `None` if it does not respond.
+    pub(crate) async fn is_behind(&self, address: &str, version: TableVersion) -> Option<bool> {
         let request = TunnelRequest { captures: false, accepts_isolated: Some(version), ..self.template.clone() };
-        let Ok(Ok((_, response))) = timeout(CONNECT_TIMEOUT, self.request(address, &request)).await else {
-            return false;
-        };
-        response.error.is_some_and(|error| error.code() == ErrorCode::NotReady)
+        let (_, response) = timeout(CONNECT_TIMEOUT, self.request(address, &request)).await.ok()?.ok()?;
+        Some(response.error.is_some_and(|error| error.code() == ErrorCode::NotReady))
     }
 
     /// Tries a node last until a probe finds that it works.

@@ -38,10 +38,12 @@ pub(crate) async fn follow(
     Ok(Vec::new())
 }
 
-/// Registers all ports, and again whenever their metadata changes or a server starts. Each registration includes a health check.
+/// Registers all ports, and again whenever their metadata or the token changes, or a server starts. Each registration includes a health check.
 async fn keep_registered(offer: &Offer, inbound: &InboundRelay, zone: &str, current: &mut Vec<Registration>) -> Error {
     let mut metadata: Vec<_> = offer.ports.iter().map(|port| port.metadata.clone()).collect();
+    let mut token = inbound.control.nodes.token.clone();
     loop {
+        token.mark_unchanged();
         metadata.iter_mut().for_each(watch::Receiver::mark_unchanged);
         let starts = inbound.tasks.starts.count();
         match register_all(offer, inbound, zone, None).await {
@@ -56,6 +58,8 @@ async fn keep_registered(offer: &Offer, inbound: &InboundRelay, zone: &str, curr
             biased;
             true = changes.any(|changed| ready(changed.is_ok())) => {}
             () = inbound.tasks.starts.await_next(starts) => {}
+            // An instance outlasts its lease only while its token is valid. The client reads the file a little later.
+            Ok(()) = token.changed() => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 }

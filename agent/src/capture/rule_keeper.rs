@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use weft_cluster_agent::NodeLink;
 use weft_host::Tasks;
@@ -27,6 +27,8 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The rules forget a refusal after a few seconds.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+/// The most refused connections that nodes count per second. A client that reconnects in a loop would otherwise overload them.
+const COUNTED_PER_SECOND: usize = 16;
 
 pub(crate) struct RuleKeeper {
     rules: Box<dyn CaptureRules>,
@@ -40,6 +42,7 @@ pub(crate) struct RuleKeeper {
     lookup_wanted: Notify,
     /// The refused addresses, each with the request that reaches it.
     refused: Mutex<BTreeMap<SocketAddr, TunnelRequest>>,
+    counting: Arc<Semaphore>,
 }
 
 /// Ends a refusal when it is dropped, also if the agent stops.
@@ -74,6 +77,7 @@ impl RuleKeeper {
             resolved: watch::Sender::new(None),
             lookup_wanted: Notify::new(),
             refused: Mutex::default(),
+            counting: Arc::new(Semaphore::new(COUNTED_PER_SECOND)),
         });
         // A slow lookup must not delay the addresses that nodes send.
         tasks.spawn("mesh addresses", keeper.clone().follow_addresses());
@@ -224,9 +228,15 @@ impl RuleKeeper {
         let is_meant =
             |address: &SocketAddr| address.ip() == remote.ip() && [0, address.port()].contains(&remote.port());
         let request = self.refused.lock().iter().find(|(address, _)| is_meant(address)).map(|(_, it)| it.clone());
-        if let Some(request) = request {
+        if let Some(request) = request
+            && let Ok(permit) = self.counting.clone().try_acquire_owned()
+        {
             let control = self.services.control.clone();
-            self.tasks.spawn("refused connection", async move { drop(control.open(&request).await) });
+            self.tasks.spawn("refused connection", async move {
+                drop(control.open(&request).await);
+                sleep(Duration::from_secs(1)).await;
+                drop(permit);
+            });
         }
     }
 }

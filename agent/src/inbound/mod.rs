@@ -51,7 +51,7 @@ pub(crate) struct InboundRelay {
     host: Arc<dyn Host>,
     pub(crate) tasks: AgentTasks,
     pub(crate) key: Arc<OwnKey>,
-    control: Arc<ControlConnection>,
+    pub(crate) control: Arc<ControlConnection>,
     ports: WorkloadPorts,
     /// `None` until the cluster's CAs are known.
     for_nodes: watch::Sender<Option<NodeConfigs>>,
@@ -158,7 +158,16 @@ impl InboundRelay {
     async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
         let Connection { io, remote } = connection;
         let ended = match permit.handshake(HANDSHAKE_TIMEOUT, Box::pin(self.accept(io))).await {
-            Some(Ok((io, purpose))) => self.serve(io, remote, purpose).await,
+            Some(Ok((io, purpose))) => {
+                let node = node_name(&io);
+                tokio::select! {
+                    biased;
+                    () = self.control.cut_off.await_outdated(node.as_deref().unwrap_or_default()), if node.is_some() => {
+                        Err(io::Error::other("its node is cut off from the cluster"))
+                    }
+                    ended = self.serve(io, remote, purpose) => ended,
+                }
+            }
             Some(Err(error)) => Err(error),
             None => Err(io::ErrorKind::TimedOut.into()),
         };
@@ -263,6 +272,15 @@ impl InboundRelay {
         }
         relayed.map(drop)
     }
+}
+
+/// Returns the name of the node at the other end, or `None` for another agent.
+fn node_name(io: &PeerTls) -> Option<String> {
+    let tls = io.get_ref().1;
+    if tls.alpn_protocol() == Some(IDENTIFIED_ALPN) {
+        return None;
+    }
+    weft_tls::name_of(tls.peer_certificates()?.first()?)
 }
 
 /// Tells the node that the workload has not refused its connection.

@@ -13,7 +13,7 @@ use weft_host::{Connection, Host};
 use weft_tunnel::messages::AgentInstance;
 
 use super::CallerDialer;
-use super::caller_address::{CONNECT_TIMEOUT, nobody_like};
+use super::caller_address::{CONNECT_TIMEOUT, nobody_like, source_of};
 use super::listeners::Listeners;
 use crate::bypasses::MeshAddress;
 use crate::{Offer, ServedPort};
@@ -198,6 +198,13 @@ impl WorkloadPort {
             Err(error) => error,
         };
         dialer.translated_ports.lock().remove(&server.port());
+        // The firewall that blocks a caller's direct path may drop its address on loopback too.
+        let relay = source_of(&**host, node);
+        if relay != ip.to_canonical()
+            && let Ok((connection, in_mesh)) = dialer.connect(relay, ordinary.remote).await
+        {
+            return Ok((connection, Some(in_mesh)));
+        }
         // The host forwards the port to a container, for which the host's address is not local.
         if !self.listeners.has_server(host, ordinary.remote.ip()).await {
             return Ok((ordinary, None));

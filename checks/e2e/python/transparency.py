@@ -205,7 +205,7 @@ def a_server_that_has_just_started_can_be_called_back(mesh):
     # It invites a call, as a new member of a cluster does. `app0` makes one attempt.
     stop(mesh.agents["front"])
     site.install_rules("front", f"{FLAGS['front']} --serve tcp:member={PORT}")
-    mesh.start_agent("front", f"--serve tcp:member={PORT}")
+    mesh.start_agent("front", f"--serve tcp:member={PORT} --ephemeral")
     try:
         for _ in range(3):
             until(lambda: f"{ip('front')} . {PORT}" in run("app0", "nft list set inet weft refused4"))
@@ -225,7 +225,7 @@ def a_server_that_has_just_started_can_be_called_back(mesh):
 def a_full_backlog_delays_connections(mesh):
     stop(mesh.agents["front"])
     site.install_rules("front", f"{FLAGS['front']} --serve tcp:member={PORT}")
-    mesh.start_agent("front", f"--serve tcp:member={PORT}")
+    mesh.start_agent("front", f"--serve tcp:member={PORT} --ephemeral")
     try:
         with socket.create_server(("", PORT), backlog=1) as server:
             until(lambda: healthy("tcp:member") and f"{ip('front')} . {PORT}" not in run("app0", "nft list set inet weft refused4"))
@@ -274,6 +274,17 @@ def a_stopped_agent_keeps_its_host_in_the_mesh(mesh):
         site.install_rules("db", mesh.flags["db"])
         mesh.start_agent("db")
         until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
+
+
+def an_agent_that_reaches_no_node_stays_in_the_mesh(_):
+    run("db", "nft -f -", "table inet cut { chain output { type filter hook output priority 0; tcp dport 7400 drop; }; }")
+    try:
+        # Longer than its lease.
+        for _ in range(15):
+            assert ask(ip("db"), b"caller", PROXY_PORT) == f"{ip('front')} workload".encode()
+            time.sleep(1)
+    finally:
+        run("db", "nft delete table inet cut")
 
 
 def a_connection_back_to_the_caller_does_not_inherit_a_translation(_):
@@ -327,6 +338,29 @@ def denied_connections_are_refused_until_they_are_permitted(_):
         run("standby", "nft delete table inet weft")
 
 
+def a_node_that_is_cut_off_admits_no_revoked_caller(_):
+    *majority, alone = NODES
+    others = ", ".join(map(ip, majority))
+    admin("role set guest --allow call --service tcp:app")
+    site.issue_token("guest")
+    site.install_rules("standby", "--capture 7411")
+    run("standby", "nft -f -", f"table ip cut {{ chain out {{ type filter hook output priority 0; ip daddr {{ {others} }} reject; }}; }}")
+    agent = site.start_agent("standby", "guest", "--capture 7411")
+    try:
+        until(lambda: reaches("standby", "db", PORT))
+        rules = f"chain in {{ type filter hook input priority 0; ip saddr {{ {others} }} drop; }};"
+        run(alone, "nft -f -", f"table ip cut {{ {rules} chain out {{ type filter hook output priority 0; ip daddr {{ {others} }} drop; }}; }}")
+        time.sleep(8)
+        admin(f"--server {site.urls(majority)} role set guest --allow call --service tcp:pg")
+        until(lambda: not any(reaches("standby", "db", PORT) for _ in range(10)), 30)
+        assert reaches("front", "db", PORT)
+    finally:
+        run(alone, "nft flush ruleset")
+        stop(agent)
+        run("standby", "nft flush ruleset")
+        site.await_node(alone)
+
+
 def a_floating_address_leads_to_its_current_host(_):
     floating = "192.0.2.99"
     for host in "db", "app0":
@@ -349,7 +383,7 @@ def an_http_instance_has_only_its_own_address_and_is_refused_while_down(_):
         Path(address, "name").write_text(address)
         servers[address] = start("standby", "http", f"{sys.executable} -m http.server -p HTTP/1.1 -b {address} -d {address} 8000")
     site.install_rules("standby", "--serve http:files=8000 --permissive")
-    agent = site.start_agent("standby", "workload", "--serve http:files=8000")
+    agent = site.start_agent("standby", "workload", "--serve http:files=8000 --ephemeral")
     until(lambda: healthy("http:files") and f"{ip('standby')} . 8000" in run("front", "nft list set inet weft mesh4"))
     until(lambda: second not in run("front", "nft list set inet weft mesh4"))
 
@@ -536,7 +570,9 @@ CASES = [
     a_server_that_has_just_started_can_be_called_back,
     a_killed_agent_resets_its_application,
     a_stopped_agent_keeps_its_host_in_the_mesh,
+    an_agent_that_reaches_no_node_stays_in_the_mesh,
     denied_connections_are_refused_until_they_are_permitted,
+    a_node_that_is_cut_off_admits_no_revoked_caller,
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,
     a_served_port_refuses_udp,

@@ -11,11 +11,12 @@ use weft_cluster_agent::{Directory, Evidence, version_of};
 use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::State;
-use weft_cluster_registry::view::ClusterView;
+use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_host::Tasks;
 use weft_kubernetes_node::NetworkPolicies;
 use weft_listener::CapturedAddresses;
 use weft_mesh::NetworkRules;
+use weft_proto::internal::v1::NodeRecord;
 use weft_tunnel::messages::{TableChange, TableVersion};
 
 use super::captured_addresses;
@@ -136,7 +137,9 @@ impl AgentFeed {
         let state = TableChange {
             version: Some(version_of(&view.registry)),
             is_isolated: !is_current(view),
-            unreachable_nodes: unreachable_nodes(view).cloned().collect(),
+            unreachable_nodes: unreachable_nodes(view)
+                .map(|node| (node.name.clone(), node.client_address.clone()))
+                .collect(),
             ..TableChange::default()
         };
         let view = private_copy
@@ -154,8 +157,11 @@ impl AgentFeed {
     }
 }
 
-fn unreachable_nodes(view: &ClusterView) -> impl Iterator<Item = &String> {
-    view.registry.nodes().filter(|node| !view.usable(NodeId(node.id))).map(|node| &node.client_address)
+/// A node that is stopping finishes its last calls.
+fn unreachable_nodes(view: &ClusterView) -> impl Iterator<Item = &NodeRecord> {
+    let has_left = |id| view.members.get(&id).is_some_and(|member| member.state == MemberState::Left);
+    let is_unreachable = move |id| !view.usable(id) && !view.is_stopping(id) && !has_left(id);
+    view.registry.nodes().filter(move |node| is_unreachable(NodeId(node.id)))
 }
 
 /// Returns whether the tables of two views can differ. Most views change only leaders and health reports.

@@ -213,7 +213,7 @@ fn tables_and_saved_states_keep_their_bytes() {
             continues: true,
             version,
             is_isolated: true,
-            unreachable_nodes: vec!["n".into()],
+            unreachable_nodes: [("n".into(), "a".into())].into(),
         }),
     };
     let request =

@@ -70,6 +70,9 @@ pub struct Agent {
     /// Private directory in which the agent keeps its key and its table, so that it can restart while no node responds.
     #[arg(long, value_name = "DIR", env = "STATE_DIRECTORY")]
     pub state_dir: Option<std::path::PathBuf>,
+    /// Leave the mesh at SIGTERM, as for a host that will not return. By default, a host with packet rules stays in it for an hour.
+    #[arg(long)]
+    pub ephemeral: bool,
     /// Time for which open connections can delay the exit after SIGTERM.
     #[arg(long, value_name = "TIME", default_value = "25s", value_parser = parse_time)]
     pub drain_timeout: Duration,

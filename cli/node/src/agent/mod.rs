@@ -111,7 +111,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
                 metadata: args.metadata.clone(),
                 ports,
                 serving: watch::channel(true).1,
-                is_ephemeral: args.pod.pod_ip.is_some(),
+                is_ephemeral: args.ephemeral || args.pod.pod_ip.is_some(),
                 registered: watch::Sender::new(false),
             },
         ));

@@ -26,7 +26,7 @@ pub use holders::{HOLDERS_MAX, Holder};
 use leases::Leases;
 pub use listeners::node_listener_at;
 pub use loans::{LOAN_TERM, Loans};
-pub use owners::{owner_of, revocation};
+pub use owners::{may_outlast_lease, owner_of, revocation};
 pub use rehoming::{Homes, displaced, home_anywhere, home_of, rehome};
 
 /// Maximum number of health changes in one registry command.
@@ -39,7 +39,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The minimum time between the starts of two checks of an instance, however many calls fail.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
-/// How long a member of the mesh that is down outlasts its lease. Its callers would dial its addresses in plaintext afterwards.
+/// How long a member of the mesh outlasts its lease. Its callers would dial its addresses in plaintext afterwards.
 const ABSENCE_MAX: Duration = Duration::from_secs(3_600);
 /// The extension of such a lease. It covers a few checks, after which an agent that responds again has renewed it.
 const ABSENCE_STEP: Duration = Duration::from_secs(10);
@@ -80,6 +80,8 @@ pub enum Input {
     Written(bool),
     /// An `Effect::Remove` has ended. True if the registry responded, even with a rejection.
     Removed(InstanceId, bool),
+    /// An overdue instance must be removed.
+    Revoked(InstanceId),
     /// Time has passed.
     Tick,
 }
@@ -95,6 +97,8 @@ pub enum Effect {
     },
     /// Write these health changes to the registry. No further write is emitted before `Input::Written`.
     Write(Vec<InstanceFlip>),
+    /// A member of the mesh has outlasted its lease. Pass [`Input::Revoked`] unless it [`may_outlast_lease`].
+    Overdue(InstanceId),
     /// The lease has expired: remove the instance, if its registration time is still this one.
     Remove(InstanceId, Millis),
 }
@@ -197,6 +201,12 @@ impl Home {
                 self.write_after = Some(now + if taken { WRITE_PAUSE } else { RETRY_DELAY });
             }
             Input::Removed(id, answered) => self.removed(now, id, answered),
+            Input::Revoked(id) => {
+                if let Some(watched) = self.watched.get_mut(&id).filter(|watched| !watched.overdue.is_zero()) {
+                    watched.overdue = ABSENCE_MAX;
+                    self.leases.grant_for(now, id, Duration::ZERO);
+                }
+            }
             Input::Tick => {}
         }
         self.end_leases(now, effects);
@@ -372,9 +382,10 @@ impl Home {
         while let Some(id) = self.leases.pop(now) {
             let Some(watched) = self.watched.get_mut(&id) else { continue };
             let is_member = claimed_addresses(&watched.record).next().is_some();
-            if is_member && !watched.healthy && !watched.ended && watched.overdue < ABSENCE_MAX {
+            if is_member && !watched.ended && watched.overdue < ABSENCE_MAX {
                 watched.overdue += ABSENCE_STEP;
                 self.leases.grant_for(now, id, ABSENCE_STEP);
+                effects.push(Effect::Overdue(id));
             } else {
                 watched.ended = true;
                 self.expired.insert(id);

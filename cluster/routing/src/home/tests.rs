@@ -290,16 +290,20 @@ fn an_instance_is_busy_while_its_checks_only_go_unanswered() {
 }
 
 #[test]
-fn a_member_that_is_down_outlasts_its_lease_for_an_hour() {
-    for (addresses, is_down, seconds) in [("10.0.0.1:80", true, 3_603), ("10.0.0.1:80", false, 3), ("", true, 3)] {
+fn a_member_outlasts_its_lease_for_an_hour_unless_it_is_revoked() {
+    for (addresses, is_revoked, seconds) in [("10.0.0.1:80", false, 3_603), ("10.0.0.1:80", true, 3), ("", false, 3)] {
         let mut bench = Bench::new(1);
-        let check = HealthCheck { interval_ms: 7_200_000, unhealthy_after: 1, ..Default::default() };
+        let check = HealthCheck { interval_ms: 7_200_000, ..Default::default() };
         let metadata = [(weft_cluster_registry::registry::ADDRESSES_KEY.to_owned(), addresses.to_owned())].into();
         bench.put(InstanceRecord { ttl_ms: 3_000, check: Some(check), metadata, ..record(1) });
-        let result = if is_down { Err("refused".to_owned().into()) } else { Ok(()) };
-        bench.input(Input::Checked { id: InstanceId(1), number: 1, result });
-        let effects = (0..100_000).map(|_| bench.next()).find(|effects| !effects.is_empty());
-        assert_eq!(effects, Some(vec![Effect::Remove(InstanceId(1), Millis(5))]), "{addresses} {is_down}");
+        bench.input(Input::Checked { id: InstanceId(1), number: 1, result: Ok(()) });
+        let step = |_| match &bench.next()[..] {
+            [Effect::Overdue(id)] if is_revoked => bench.input(Input::Revoked(*id)),
+            [Effect::Overdue(_)] => Vec::new(),
+            effects => effects.to_vec(),
+        };
+        let effects = (0..100_000).map(step).find(|effects| !effects.is_empty());
+        assert_eq!(effects, Some(vec![Effect::Remove(InstanceId(1), Millis(5))]), "{addresses} {is_revoked}");
         assert_eq!(bench.after_ms() / 1_000, seconds);
     }
 }

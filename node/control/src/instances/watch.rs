@@ -205,8 +205,18 @@ impl InstanceMonitor {
             match effect {
                 Effect::Check { id, number } => self.check(id, number),
                 Effect::Write(flips) => self.write(flips),
+                Effect::Overdue(id) => self.review_overdue(id),
                 Effect::Remove(id, registered) => self.remove(id, registered),
             }
+        }
+    }
+
+    fn review_overdue(&self, id: InstanceId) {
+        let inner = &self.instances.inner;
+        let view = inner.registry.view().borrow().clone();
+        if self.home.record(id).is_some_and(|record| !weft_cluster_routing::home::may_outlast_lease(&view, record)) {
+            // If the queue is full, the instance is overdue again soon.
+            let _ = inner.messages.try_send(MonitorMessage::Input(Input::Revoked(id)));
         }
     }
 
