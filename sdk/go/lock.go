@@ -173,7 +173,7 @@ func (l *Lock) renew() {
 	l.end(newError(ErrLockLost, RetryNever, "the lock %q was lost", l.event.Key))
 	close(l.stopped)
 	if errors.Is(context.Cause(l.ctx), ErrLockLost) {
-		l.client.config.logger.Warn("weft: lost a lock", "key", string(l.event.Key), 0)
+		l.client.config.logger.Warn("weft: lost a lock", "key", string(l.event.Key))
 	}
 }
 
