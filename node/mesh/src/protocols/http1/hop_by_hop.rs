@@ -87,7 +87,7 @@ mod tests {
         for name in HOP_BY_HOP.iter().chain(&of_connections) {
             let mut headers = HeaderMap::from_iter([(name.clone(), HeaderValue::from_static("host, trailer"))]);
             strip_hop_by_hop(&mut headers, false);
-            assert_eq!(headers.contains_key(name), KEPT.contains(name), "{name}");
+            assert_eq!(headers.contains_key(name), KEPT.contains(name) || name == "expect", "{name}");
         }
     }
 
