@@ -270,12 +270,22 @@ fn describe(registry: &State, service: &Service) -> TableService {
 /// The namespaces and names of the services that have each IP address as an alias.
 type AliasHolders<'a> = BTreeMap<SocketAddr, BTreeSet<(&'a str, &'a str)>>;
 
+fn ip_aliases(record: &ServiceRecord) -> impl Iterator<Item = SocketAddr> {
+    let discovered = record.declaration.iter().flat_map(|declaration| &declaration.aliases);
+    discovered.chain(record.policies.iter().flat_map(|policy| &policy.aliases)).filter_map(|alias| alias.parse().ok())
+}
+
+/// Returns whether an instance's service has an IP address as an alias. A caller that dials the instance has more likely found it
+/// through a service without one, such as a headless Service.
+pub fn has_service_address(registry: &State, instance: &InstanceRecord) -> bool {
+    let service = registry.service(&instance.namespace, &instance.service);
+    service.is_some_and(|service| ip_aliases(service.record()).next().is_some())
+}
+
 fn alias_holders(registry: &State) -> AliasHolders<'_> {
     let mut holders = AliasHolders::new();
     for record in registry.services_all().map(Service::record) {
-        let discovered = record.declaration.iter().flat_map(|declaration| &declaration.aliases);
-        let aliases = discovered.chain(record.policies.iter().flat_map(|policy| &policy.aliases));
-        for address in aliases.filter_map(|alias| alias.parse().ok()) {
+        for address in ip_aliases(record) {
             holders.entry(address).or_default().insert((&record.namespace, &record.name));
         }
     }
@@ -306,7 +316,8 @@ fn add_instance(
         let is_declared = registry.instances_claiming(address).any(|it| !it.service.starts_with(names::TCP));
         if !is_foreign_alias && !is_declared {
             let is_verified = pod_port != 0 || name.address.parse().is_ok_and(|it: SocketAddr| it.ip() == address.ip());
-            section.extend([entry(keys::claim(address, is_verified, &name), &name)]);
+            let rank = 2 * u8::from(!is_verified) + u8::from(has_service_address(registry, instance));
+            section.extend([entry(keys::claim(address, rank, &name), &name)]);
         }
     }
 }

@@ -20,9 +20,9 @@ pub(crate) fn claims(address: SocketAddr) -> String {
     format!("claim {address} ")
 }
 
-/// The `AgentInstance` that claims an address. Those whose agents nodes have reached there come first.
-pub(crate) fn claim(address: SocketAddr, is_verified: bool, by: &AgentInstance) -> String {
-    format!("{}{} {} {} {}", claims(address), u8::from(!is_verified), by.namespace, by.service, by.address)
+/// The `AgentInstance` that claims an address. Callers try the lowest `rank` first, which is a single digit.
+pub(crate) fn claim(address: SocketAddr, rank: u8, by: &AgentInstance) -> String {
+    format!("{}{rank} {} {} {}", claims(address), by.namespace, by.service, by.address)
 }
 
 /// A `TableService`.

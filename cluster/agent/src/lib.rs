@@ -14,7 +14,7 @@ mod table;
 mod tests;
 
 pub use admission::{Refusal, Visitor};
-pub use directory::{Directory, NetworkCheck, PodClass, Subscriber, is_server, pod_hash};
+pub use directory::{Directory, NetworkCheck, PodClass, Subscriber, has_service_address, is_server, pod_hash};
 pub use evidence::Evidence;
 pub use route::{Choice, Load, NodeLink, Route, Target};
 pub use sections::Sections;

@@ -280,3 +280,19 @@ fn nodes_keep_what_needs_them() {
     };
     assert_eq!(routes(declared), ["2", "21", "node"]);
 }
+
+#[test]
+fn an_instance_address_belongs_first_to_a_service_without_its_own() {
+    for (headless, addressed) in [("tcp:a", "tcp:b"), ("tcp:b", "tcp:a")] {
+        let mut registry = registry(0);
+        registry.roles[0].services = vec!["tcp:*".into()];
+        registry.grants.push(grant("caller", "alice"));
+        let aliases = vec!["10.96.0.1:5432".into()];
+        registry.services =
+            vec![service(addressed, Policy { aliases, ..Policy::default() }), service(headless, Policy::default())];
+        registry.instances = vec![instance(1, addressed), InstanceRecord { id: 1_500, ..instance(1, headless) }];
+        let table = table(&directory(&registry, None), &certified("alice"));
+        let route = table.route("10.0.0.1:5432", &[], NodeLink::Current).expect("a route");
+        assert_eq!(route.service().map(|it| &*it.service), Some(headless));
+    }
+}

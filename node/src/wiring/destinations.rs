@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use weft_api::error;
+use weft_cluster_agent::has_service_address;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
@@ -224,7 +225,8 @@ pub(super) async fn find(
         }
         // One port can be an instance of several services. Its server may rely on the headers that only HTTP and gRPC services get.
         claimants.sort_by_cached_key(|it| {
-            (!may_call(view, caller, &it.namespace, &it.service), it.service.starts_with(names::TCP))
+            let is_denied = !may_call(view, caller, &it.namespace, &it.service);
+            (is_denied, it.service.starts_with(names::TCP), has_service_address(registry, it))
         });
 
         if let Some(instance) = verifier.choose(&claimants, address.ip()).await
