@@ -8,8 +8,10 @@ use weft_proto::v1::{AckAnswer, AckFrame, OffsetRange};
 use super::group::{Confirm, DeliveryId, RANGES_MAX, holds, ranges};
 use crate::error::{Error, ErrorCode, Retry};
 
-/// Maximum number of ack frames in flight. Further acks are batched meanwhile.
+/// With this many ack frames in flight, further acks without a result are batched.
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
+/// Each result needs a frame of its own, so waiting would batch nothing.
+const RESULT_FRAMES_IN_FLIGHT_MAX: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct PlainAcks {
@@ -60,7 +62,8 @@ impl PlainAcks {
 
     /// Returns the next frame to send, if there are acks and few frames are in flight.
     pub(super) fn next_frame(&mut self, request_id: u64) -> Option<AckFrame> {
-        if self.unsent.deliveries.is_empty() || self.in_flight.len() == FRAMES_IN_FLIGHT_MAX {
+        let limit = if self.unsent.results.is_empty() { FRAMES_IN_FLIGHT_MAX } else { RESULT_FRAMES_IN_FLIGHT_MAX };
+        if self.unsent.deliveries.is_empty() || self.in_flight.len() >= limit {
             return None;
         }
         let acks = self.unsent.next(RANGES_MAX);

@@ -146,6 +146,15 @@ fn an_ack_with_a_result_has_a_frame_of_its_own() {
 }
 
 #[test]
+fn acks_with_results_do_not_wait_for_each_other() {
+    let mut state = ConsumerState::new(CREDIT, Duration::ZERO);
+    for offset in 0..20 {
+        state.ack(DeliveryId { partition: 0, epoch: 1, dispatch: 1, offset }, "done".into(), None);
+    }
+    assert_eq!(state.frames().len(), 20);
+}
+
+#[test]
 fn acks_identify_their_dispatch() {
     let mut state = ConsumerState::new(CREDIT, Duration::ZERO);
     // A seek happened between the two deliveries, so the ack of the first is rejected.
