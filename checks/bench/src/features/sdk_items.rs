@@ -118,6 +118,7 @@ impl Items<'_> {
 
     async fn request(&self) -> Result<Cost> {
         let topic = self.site.new_topic().await?;
+        self.client.call("create_group", json!({ "topic": topic, "group": "bench" })).await?;
         let server = self.client.start("consume", json!({ "topics": [topic], "group": "bench" }));
         let events = self.site.input.driver_events(SEQUENTIAL + 1, |_, _| {});
         let request = async |number: usize| {
