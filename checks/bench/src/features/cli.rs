@@ -43,7 +43,7 @@ pub(super) async fn measure(rows: &mut Rows, site: &Site) {
         }
         let file =
             String::from_iter((0..TOPICS).map(|_| format!("[[topics]]\nname = \"{}\"\n", unique_name("applied"))));
-        with_file(site, TOPICS, &["apply"], &file).await
+        with_file(site, TOPICS, &["apply", "--file"], &file).await
     };
     rows.compare("apply topics", "single creations", applying).await;
 }
