@@ -215,7 +215,8 @@ def a_server_that_has_just_started_can_be_called_back(mesh):
                 # Some servers accept only one connection.
                 server.settimeout(30)
                 with server.accept()[0] as first:
-                    assert first.recv(99) == b"hello"
+                    greeting = first.recv(99)
+                    assert greeting == b"hello", (greeting, first.getpeername())
     finally:
         stop(mesh.agents["front"])
         site.install_rules("front", FLAGS["front"])
@@ -251,12 +252,16 @@ def a_full_backlog_delays_connections(mesh):
 
 
 def no_caller_appears_local_without_connection_tracking(_):
-    for rule in f"tcp sport {PORT} notrack", f"ip daddr {ip('front')} notrack":
+    failures = ["ConnectionResetError", "ConnectionRefusedError"]
+    # If only the caller's address is not tracked, the server sees the relaying node's.
+    nodes = [ip(node).encode() for node in NODES]
+    for rule, expected in (f"tcp sport {PORT} notrack", failures), (f"ip daddr {ip('front')} notrack", failures + nodes):
         run("db", "nft -f -", f"table inet raw {{ chain output {{ type filter hook output priority -300; {rule}; }}; }}")
         try:
             # Nothing may reach the port that the agent dials at the caller's host.
             with socket.create_server(("", PORT ^ 0x8000)):
-                assert outcome(lambda: ask(ip("db"), b"peer")) in ("ConnectionResetError", "ConnectionRefusedError")
+                peer = outcome(lambda: ask(ip("db"), b"peer"))
+                assert peer in expected, (rule, peer)
         finally:
             run("db", "nft delete table inet raw")
         until(lambda: outcome(lambda: ask(ip("db"), b"peer")) == ip("front").encode())
