@@ -355,12 +355,15 @@ def a_node_that_is_cut_off_admits_no_revoked_caller(_):
         until(lambda: reaches("standby", "db", PORT))
         rules = f"chain in {{ type filter hook input priority 0; ip saddr {{ {others} }} drop; }};"
         run(alone, "nft -f -", f"table ip cut {{ {rules} chain out {{ type filter hook output priority 0; ip daddr {{ {others} }} drop; }}; }}")
+        # The server's agent cannot ask that node whether it is behind.
+        run("db", "nft -f -", f"table ip cut {{ chain out {{ type filter hook output priority 0; ip daddr {ip(alone)} tcp dport 7400 drop; }}; }}")
         time.sleep(8)
         admin(f"--server {site.urls(majority)} role set guest --allow call --service tcp:pg")
         until(lambda: not any(reaches("standby", "db", PORT) for _ in range(10)), 30)
         assert reaches("front", "db", PORT)
     finally:
         run(alone, "nft flush ruleset")
+        run("db", "nft -f -", "add table ip cut; delete table ip cut")
         stop(agent)
         run("standby", "nft flush ruleset")
         site.await_node(alone)
@@ -447,6 +450,30 @@ def an_agent_reports_that_its_rules_are_gone(_):
     until(lambda: reaches("app0", "db", PORT))
 
 
+def rules_that_a_socket_owns_outlast_a_firewall(mesh):
+    def install(flags=""):
+        command = f"./weft agent {FLAGS['front']} --install-rules {site.AGENT_USER} {flags}"
+        subprocess.run(site.command_at("front", command), stdin=owner, timeout=60, check=True)
+
+    netlink_netfilter = 12
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink_netfilter) as owner:
+        try:
+            install()
+            until(lambda: f"{ip('db')} . {PORT}" in run("front", "nft list set inet weft-owned mesh4"))
+            with connect(ip("db")) as server:
+                assert echoes(server)
+                # A firewall's file may have the printed rules.
+                run("front", f"sh -c './weft agent {FLAGS['front']} --print-rules {site.AGENT_USER} | nft -f -'")
+                install("--incoming-only")
+                assert run("front", "nft list tables").split() == ["table", "inet", "weft-owned"]
+                run("front", "nft flush ruleset")
+                assert echoes(server)
+            assert ask(ip("db"), b"caller", PROXY_PORT) == f"{ip('front')} workload".encode()
+        finally:
+            site.install_rules("front", FLAGS["front"])
+    until(lambda: mesh.is_redirected("front", "db"))
+
+
 def a_blocked_path_is_relayed(_):
     run("db", "nft -f -", f"table inet block {{ chain input {{ type filter hook input priority 0; ip saddr {ip('front')} drop; }}; }}")
     try:
@@ -467,6 +494,21 @@ def closing_a_port_silences_its_direct_connections(_):
             status = client.wait(30)
     site.install_rules("front", FLAGS["front"])
     assert status == 0, "a client without an agent has read from a closed port"
+
+
+def closing_a_port_resets_idle_clients_but_not_the_mesh(mesh):
+    install = f"./weft agent {mesh.flags['db']} --install-rules {site.AGENT_USER}"
+    run("db", f"{install} --permissive")
+    reader = f"exec 3<> /dev/tcp/{ip('db')}/{PORT}; echo hold idle >&3; read -u 3; echo held; read -u 3"
+    client = start("outside", "idle", f"bash -c '{reader}'")
+    with connect(ip("db")) as ipv4, connect(ip6("db")) as ipv6:
+        try:
+            until(lambda: "held" in Path("outside-idle.log").read_text())
+            assert echoes(ipv4) and echoes(ipv6)
+        finally:
+            run("db", install)
+        assert client.wait(30) != 0
+        assert echoes(ipv4) and echoes(ipv6)
 
 
 def bypasses_are_reported_in_both_directions(_):
@@ -585,6 +627,8 @@ CASES = [
     a_served_port_is_closed_although_it_is_forwarded,
     an_agent_does_not_start_as_another_user,
     an_agent_reports_that_its_rules_are_gone,
+    rules_that_a_socket_owns_outlast_a_firewall,
+    closing_a_port_resets_idle_clients_but_not_the_mesh,
     a_blocked_path_is_relayed,
     bypasses_are_reported_in_both_directions,
     pgbench_survives_a_rolling_restart_and_a_minute_without_nodes,

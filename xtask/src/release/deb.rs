@@ -92,6 +92,7 @@ fn files(weft: &[u8], pages: &Pages, root: &Path) -> Result<Vec<File>> {
         File::new("etc/default/weft-agent", 0o644, read("deploy/deb/weft-agent.default")?),
         File::new("usr/lib/systemd/system/weft-agent.service", 0o644, read("deploy/weft-agent.service")?),
         File::new("usr/lib/systemd/system/weft-agent-rules.service", 0o644, read("deploy/weft-agent-rules.service")?),
+        File::new("usr/lib/systemd/system/weft-agent-rules.socket", 0o644, read("deploy/weft-agent-rules.socket")?),
         File::new("usr/lib/sysusers.d/weft.conf", 0o644, read("deploy/deb/sysusers.conf")?),
         File::new("usr/share/doc/weft/copyright", 0o644, read("deploy/deb/copyright")?),
         File::new("usr/share/doc/weft/changelog.gz", 0o644, compressed(&read("CHANGELOG.md")?)?),

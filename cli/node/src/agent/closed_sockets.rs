@@ -19,7 +19,7 @@ pub(super) fn follow() -> Option<mpsc::Receiver<SocketPair>> {
 
 #[cfg(target_os = "linux")]
 async fn receive(closed: mpsc::Sender<SocketPair>) -> std::io::Result<()> {
-    use super::sock_diag::{DATAGRAM_BYTES_MAX, NETLINK_SOCK_DIAG, socket_pair};
+    use super::sock_diag::{DATAGRAM_BYTES_MAX, NETLINK_SOCK_DIAG, pair_of, parse};
 
     /// The bits of SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY in the kernel's `linux/sock_diag.h`.
     const TCP_DESTROY_GROUPS: u32 = 0b101;
@@ -29,7 +29,7 @@ async fn receive(closed: mpsc::Sender<SocketPair>) -> std::io::Result<()> {
     loop {
         notifications.await_batch().await?;
         while let Some(length) = notifications.read(&mut message)? {
-            if let Some(pair) = socket_pair(&message[..length])
+            if let Some(pair) = parse(&message[..length]).as_ref().map(pair_of)
                 && !pair.remote.ip().is_loopback()
                 && !pair.remote.ip().is_unspecified()
                 && closed.send(pair).await.is_err()

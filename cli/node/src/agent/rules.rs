@@ -1,5 +1,7 @@
 //! The nftables rules of transparent mode. They redirect a workload's connections to the mesh, and refuse direct ones to its ports.
 
+#[cfg(target_os = "linux")]
+mod direct_connections;
 mod netlink;
 mod sources;
 mod text;
@@ -17,6 +19,9 @@ use updates::Marker;
 pub(crate) use updates::MarkerSender;
 
 const TABLE: &str = "weft";
+/// The table that a netlink socket owns. A firewall whose file has the other name would fail to load if that had an owner.
+const OWNED_TABLE: &str = "weft-owned";
+const UPDATES_CHAIN: &str = "updates";
 /// The most addresses in a set.
 const SET_SIZE: u32 = 1 << 18;
 /// Unless an agent loads them again, the rules return to redirecting everything before they forget any address.
@@ -142,7 +147,7 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
     let mut chains = Vec::new();
     if let Some(port) = args.capture {
         // Both precede connection tracking and the host's own firewall.
-        chains.push(filter("updates", Hook::Output, -300, update_rules(user, port)));
+        chains.push(filter(UPDATES_CHAIN, Hook::Output, -300, update_rules(user, port)));
         chains.push(filter("refusals", Hook::Output, -300, refusal_rules(user)));
         chains.push(nat("outbound", Hook::Output, -100, redirect_rules(args, user, port)));
         if args.close_destinations {
@@ -333,11 +338,23 @@ pub(super) fn commands(args: &Agent, user: u32) -> Vec<String> {
     text::commands(sets(args), &chains(args, user))
 }
 
-/// Has the effect of [`commands`], without the `nft` program, which Weft's image lacks.
+/// Has the effect of [`commands`], without the `nft` program, which Weft's image lacks. Also resets the direct connections to the
+/// ports that it closes.
 pub(crate) fn install(args: &Agent, user: u32) -> Result<(), Failure> {
-    netlink::replace_table(sets(args), &chains(args, user)).map_err(|error| {
+    let rules = netlink::Rules { sets: sets(args), chains: chains(args, user), is_partial: args.pod.incoming_only };
+    rules.install().map_err(|error| {
         Failure::failed(format!(
             "cannot install the rules: {error}; this requires NET_ADMIN, and Linux 5.2 or later with nftables"
         ))
-    })
+    })?;
+    #[cfg(target_os = "linux")]
+    if !args.permissive
+        && !args.serve_pod
+        && let Err(error) = direct_connections::reset(&closed_ports(args))
+    {
+        eprintln!(
+            "warning: cannot reset the direct connections to the served ports, so idle clients keep waiting: {error}"
+        );
+    }
+    Ok(())
 }

@@ -55,7 +55,7 @@ second=$(grep -oE '^[0-9]+/[0-9]+' pending | sed -n 2p)"#,
     },
     Page {
         name: "services/agent",
-        skipped: &[("agent --token-file", "needs fixed ports; covered by `e2e agents`"), ("sudo nft", ROOT)],
+        skipped: &[("agent --token-file", "needs fixed ports; covered by `e2e agents`"), ("--install-rules", ROOT)],
         ..PLAIN
     },
     Page {

@@ -4,12 +4,11 @@
 //! attributes whose numbers follow.
 
 use std::io::{self, Read};
-use std::time::Duration;
 
 use socket2::{Socket, Type};
 use weft_agent::FLIPPED_PORT_BIT;
 
-use super::{Chain, Family, Protocol, SET_SIZE, Set, Step, TABLE};
+use super::{Chain, Family, OWNED_TABLE, Protocol, SET_SIZE, Set, Step, TABLE, UPDATES_CHAIN};
 
 const AF_NETLINK: i32 = 16;
 const NETLINK_NETFILTER: i32 = 12;
@@ -19,6 +18,7 @@ const FAMILY_INET: u8 = 1;
 const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
 const NEW_TABLE: u16 = 0xa00;
+const DELETE_TABLE: u16 = 0xa02;
 const NEW_CHAIN: u16 = 0xa03;
 const NEW_RULE: u16 = 0xa06;
 const DELETE_RULES: u16 = 0xa08;
@@ -30,6 +30,7 @@ const CREATE: u16 = 0x400;
 const APPEND: u16 = 0x800;
 const NESTED: u16 = 0x8000;
 
+const TABLE_HAS_OWNER: i32 = 2;
 const META_IIFNAME: i32 = 6;
 const META_OIFNAME: i32 = 7;
 const META_SKUID: i32 = 10;
@@ -68,66 +69,121 @@ const RST: u8 = 0x04;
 const SYN_AND_ACK: u8 = 0x12;
 const LOOPBACK: &[u8; 16] = b"lo\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
-/// Replaces the table's rules, or changes nothing.
-pub(super) fn replace_table(sets: &[Set], chains: &[Chain]) -> io::Result<()> {
-    let mut socket = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_NETFILTER.into()))?;
-    socket.set_read_timeout(Some(Duration::from_secs(30)))?;
-    socket.send(&transaction(sets, chains))?;
+/// The contents of the table.
+pub(super) struct Rules {
+    pub(super) sets: &'static [Set],
+    pub(super) chains: Vec<Chain>,
+    /// Whether the table's other chains keep their rules.
+    pub(super) is_partial: bool,
+}
+
+impl Rules {
+    /// Replaces the table's rules, or changes nothing.
+    ///
+    /// If the standard input is a netfilter socket, as systemd provides one, that socket owns the table. The kernel then lets nothing
+    /// else delete it, not even `nft flush ruleset`, until the socket closes.
+    pub(super) fn install(&self) -> io::Result<()> {
+        if let Some(owner) = socket_on_stdin() {
+            match exchange(&owner, &self.transaction(OWNED_TABLE)) {
+                // Owners need Linux 5.12.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                result => return result,
+            }
+        }
+        let socket = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_NETFILTER.into()))?;
+        exchange(&socket, &self.transaction(TABLE))
+    }
+
+    fn transaction(&self, name: &str) -> Vec<u8> {
+        let is_owned = name == OWNED_TABLE;
+        let table = || string(1, name);
+        let mut batch = message(BATCH_BEGIN, 0, &[]);
+        if is_owned {
+            // Only an existing table can be deleted.
+            batch.extend(message(NEW_TABLE, CREATE, &[string(1, TABLE)]));
+            batch.extend(message(DELETE_TABLE, 0, &[string(1, TABLE)]));
+        }
+        // NFTA_TABLE_FLAGS
+        batch.extend(message(NEW_TABLE, CREATE, &[table(), number(2, if is_owned { TABLE_HAS_OWNER } else { 0 })]));
+        if !self.is_partial {
+            batch.extend(message(DELETE_RULES, 0, &[table()]));
+        }
+
+        for (id, set) in (1..).zip(self.sets) {
+            // The types are those by which `nft` lists a set. It concatenates them in fields of 6 bits.
+            let (key_type, key_bytes) = match set.family() {
+                Some(Family::Ipv4) => (7 << 6 | 13, 8),
+                Some(Family::Ipv6) => (8 << 6 | 13, 20),
+                None => (2, 1),
+            };
+            // NFTA_SET_{TABLE, NAME, FLAGS, KEY_TYPE, KEY_LEN, DESC, ID}, NFTA_SET_DESC_SIZE
+            let attributes = [
+                table(),
+                string(2, set.name()),
+                number(3, SET_IS_DYNAMIC_WITH_TIMEOUT),
+                number(4, key_type),
+                number(5, key_bytes),
+                nested(9, &[number(1, SET_SIZE.cast_signed())]),
+                number(10, id),
+            ];
+            batch.extend(message(NEW_SET, CREATE, &attributes));
+        }
+
+        for chain in &self.chains {
+            // If the firewall loads the other table too, the agent's updates must reach the one that stays.
+            let priority = chain.priority - i32::from(is_owned && chain.name == UPDATES_CHAIN);
+            // NFTA_HOOK_{HOOKNUM, PRIORITY}, and NFTA_CHAIN_{TABLE, NAME, HOOK, TYPE}
+            let hook = [number(1, chain.hook as i32), number(2, priority)];
+            let attributes = [table(), string(3, chain.name), nested(4, &hook), string(7, chain.kind)];
+            batch.extend(message(NEW_CHAIN, CREATE, &attributes));
+            if self.is_partial {
+                batch.extend(message(DELETE_RULES, 0, &[table(), string(2, chain.name)]));
+            }
+            for rule in &chain.rules {
+                // NFTA_RULE_{TABLE, CHAIN, EXPRESSIONS}
+                let steps: Vec<Vec<u8>> = rule.iter().copied().flat_map(expressions).collect();
+                let attributes = [table(), string(2, chain.name), nested(4, &steps)];
+                batch.extend(message(NEW_RULE, CREATE | APPEND, &attributes));
+            }
+        }
+
+        // Older kernels do not acknowledge the end of a batch, so a message without effect requests that.
+        batch.extend(message(NEW_TABLE, CREATE | ACK, &[table()]));
+        batch.extend(message(BATCH_END, 0, &[]));
+        batch
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn socket_on_stdin() -> Option<Socket> {
+    use std::os::fd::AsFd;
+
+    let socket = Socket::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
+    let is_netfilter =
+        socket.domain().ok()? == AF_NETLINK.into() && socket.protocol().ok()? == Some(NETLINK_NETFILTER.into());
+    is_netfilter.then_some(socket)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn socket_on_stdin() -> Option<Socket> {
+    None
+}
+
+/// Sends a request, and returns its first error. The kernel responds before the send returns.
+pub(super) fn exchange(mut socket: &Socket, request: &[u8]) -> io::Result<()> {
+    socket.set_nonblocking(true)?;
+    socket.send(request)?;
 
     // The first response is the first error, or else the only acknowledgement. Its code follows a header of 16 bytes.
     let mut response = [0; 20];
     socket.read_exact(&mut response)?;
     let [.., a, b, c, d] = response;
+    // The socket's next user must not get the other errors.
+    while socket.read_exact(&mut response).is_ok() {}
     match i32::from_ne_bytes([a, b, c, d]) {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(-code)),
     }
-}
-
-fn transaction(sets: &[Set], chains: &[Chain]) -> Vec<u8> {
-    let table = || string(1, TABLE);
-    let mut batch = message(BATCH_BEGIN, 0, &[]);
-    for (kind, flags) in [(NEW_TABLE, CREATE), (DELETE_RULES, 0)] {
-        batch.extend(message(kind, flags, &[table()]));
-    }
-
-    for (id, set) in (1..).zip(sets) {
-        // The types are those by which `nft` lists a set. It concatenates them in fields of 6 bits.
-        let (key_type, key_bytes) = match set.family() {
-            Some(Family::Ipv4) => (7 << 6 | 13, 8),
-            Some(Family::Ipv6) => (8 << 6 | 13, 20),
-            None => (2, 1),
-        };
-        // NFTA_SET_{TABLE, NAME, FLAGS, KEY_TYPE, KEY_LEN, DESC, ID}, NFTA_SET_DESC_SIZE
-        let attributes = [
-            table(),
-            string(2, set.name()),
-            number(3, SET_IS_DYNAMIC_WITH_TIMEOUT),
-            number(4, key_type),
-            number(5, key_bytes),
-            nested(9, &[number(1, SET_SIZE.cast_signed())]),
-            number(10, id),
-        ];
-        batch.extend(message(NEW_SET, CREATE, &attributes));
-    }
-
-    for chain in chains {
-        // NFTA_HOOK_{HOOKNUM, PRIORITY}, and NFTA_CHAIN_{TABLE, NAME, HOOK, TYPE}
-        let hook = [number(1, chain.hook as i32), number(2, chain.priority)];
-        let attributes = [table(), string(3, chain.name), nested(4, &hook), string(7, chain.kind)];
-        batch.extend(message(NEW_CHAIN, CREATE, &attributes));
-        for rule in &chain.rules {
-            // NFTA_RULE_{TABLE, CHAIN, EXPRESSIONS}
-            let steps: Vec<Vec<u8>> = rule.iter().copied().flat_map(expressions).collect();
-            let attributes = [table(), string(2, chain.name), nested(4, &steps)];
-            batch.extend(message(NEW_RULE, CREATE | APPEND, &attributes));
-        }
-    }
-
-    // Older kernels do not acknowledge the end of a batch, so a message without effect requests that.
-    batch.extend(message(NEW_TABLE, CREATE | ACK, &[table()]));
-    batch.extend(message(BATCH_END, 0, &[]));
-    batch
 }
 
 fn expressions(step: Step) -> Vec<Vec<u8>> {
