@@ -41,6 +41,9 @@ pub trait SourceRules: Send + Sync {
     /// Returns whether the host has them now.
     fn are_installed(&self) -> bool;
 
+    /// Succeeds if a connection to `server` could open, without giving the server one to accept.
+    fn probe(&self, server: SocketAddr) -> BoxFuture<'_, io::Result<()>>;
+
     /// Connects to a server of this host. Also returns the address that the server sees, which has the IP address `caller`.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ use weft_tunnel::messages::{self, CallerIdentity, GrantRequest, GrantResponse, P
 use super::caller_address::source_of;
 use super::callers::{Callers, Permission};
 use super::workload::WorkloadPort;
-use super::{CallerDialer, PeerTls, proxy_protocol};
+use super::{CallerDialer, PeerTls, SourceRules, proxy_protocol};
 use crate::AgentTasks;
 use crate::bypasses::MeshAddress;
 use crate::control::ControlConnection;
@@ -251,8 +251,8 @@ impl Grants {
         }
     }
 
-    pub(super) fn has_packet_rules(&self) -> bool {
-        self.as_caller.as_ref().is_some_and(|dialer| dialer.rules.are_installed())
+    pub(super) fn source_rules(&self) -> Option<&dyn SourceRules> {
+        self.as_caller.as_ref().map(|dialer| &*dialer.rules)
     }
 
     pub(super) fn check_rules(&self, port: &WorkloadPort, node: SocketAddr) -> io::Result<()> {

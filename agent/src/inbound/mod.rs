@@ -146,7 +146,7 @@ impl InboundRelay {
     }
 
     pub(crate) fn has_packet_rules(&self) -> bool {
-        self.grants.has_packet_rules()
+        self.grants.source_rules().is_some_and(SourceRules::are_installed)
     }
 
     /// Waits until nodes can be recognised.
@@ -236,6 +236,13 @@ impl InboundRelay {
         // The kubelet's probes decide whether a pod's application gets calls, so only its agent is checked.
         // Connections would fill a busy server's backlog, and MySQL blocks an address after 100 of them without a login.
         if port.is_of_pod() || port.has_listener(&self.host, remote).await {
+            return confirm(&mut node).await;
+        }
+        // The host may forward the port to a container. A server that starts just now must not get a connection.
+        if let Some((rules, address)) = self.grants.source_rules().zip(port.host_address(&self.host, remote)) {
+            let probed = rules.probe(address).await;
+            probed.inspect_err(|_| self.tasks.starts.mark_stopped(port.addresses(&self.host, remote)))?;
+            self.tasks.starts.mark_started(address.port());
             return confirm(&mut node).await;
         }
 

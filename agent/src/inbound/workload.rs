@@ -99,6 +99,12 @@ impl WorkloadPort {
         Ok(SocketAddr::new(ip.to_canonical(), self.address.port()))
     }
 
+    /// Returns that address, unless connections go to the one that `--serve` names, or to loopback.
+    pub(super) fn host_address(&self, host: &Arc<dyn Host>, node: SocketAddr) -> Option<SocketAddr> {
+        let is_local = self.names_address || node.ip().to_canonical().is_loopback();
+        if is_local { None } else { self.own_address(host, node).ok() }
+    }
+
     /// Opens a connection for the node at `node`.
     pub(crate) async fn connect(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<Connection> {
         if let Some((last, others)) = self.pod_ips.split_last() {

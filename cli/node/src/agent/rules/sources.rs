@@ -26,6 +26,17 @@ impl SourceRules for MarkerSender {
         self.is_dropped(Marker::TranslatesSources)
     }
 
+    fn probe(&self, server: SocketAddr) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let socket = if server.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            // The kernel delays the last packet of the handshake, and closing sends a reset in its place.
+            #[cfg(target_os = "linux")]
+            SockRef::from(&socket).set_tcp_quickack(false)?;
+            socket.set_zero_linger()?;
+            socket.connect(server).await.map(drop)
+        })
+    }
+
     fn connect_as(&self, caller: IpAddr, server: SocketAddr) -> BoxFuture<'_, io::Result<(Connection, SocketAddr)>> {
         Box::pin(async move {
             self.require_source_rules()?;
@@ -45,5 +56,27 @@ impl SourceRules for MarkerSender {
             let source = SocketAddr::new(caller, stream.local_addr()?.port());
             Ok((Connection { io: Box::new(stream), remote: server }, source))
         })
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the kernel must do the handshake")]
+    async fn a_probe_gives_the_server_no_connection() -> io::Result<()> {
+        let server = std::net::TcpListener::bind("127.0.0.1:0")?;
+        server.set_nonblocking(true)?;
+        let address = server.local_addr()?;
+        let rules = MarkerSender::new(1)?;
+        for _ in 0..20 {
+            rules.probe(address).await?;
+        }
+        // A handshake completes if this process pauses for the whole delay.
+        assert!(server.incoming().take_while(Result::is_ok).count() < 10);
+        drop(server);
+        assert!(rules.probe(address).await.is_err());
+        Ok(())
     }
 }
