@@ -1,4 +1,4 @@
-//! The nodes that are cut off from the majority, and lack changes that this agent has. They may admit a caller whose role is revoked,
+//! The nodes that are cut off from the majority, and may lack changes that this agent has. They may admit a caller whose role is revoked,
 //! so the agent neither calls through them nor takes their calls.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 pub(crate) struct CutOffNodes {
     /// The client addresses of the nodes that the last node with a majority could not reach, by name.
     unreachable: Mutex<BTreeMap<String, String>>,
-    /// The names of those among them that are behind.
+    /// The names of those among them that are behind, or do not respond.
     outdated: watch::Sender<BTreeSet<String>>,
 }
 

@@ -80,7 +80,7 @@ pub(crate) async fn check_periodically(control: Arc<ControlConnection>) {
 
 async fn check_unreachable(control: &ControlConnection, name: &str, address: &str) {
     let version = control.table.borrow().version();
-    let Some(is_behind) = control.nodes.is_behind(address, version).await else { return };
+    let is_behind = control.nodes.may_be_behind(address, version).await;
     if control.cut_off.set_behind(name, is_behind)
         && let Some((_, activity)) = control.nodes.active.list().into_iter().find(|(other, _)| other == address)
     {

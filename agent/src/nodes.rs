@@ -165,11 +165,13 @@ impl NodeDialer {
         responds
     }
 
-    /// Returns whether a node has no majority, and lacks changes that a table at `version` has. Returns `None` if it does not respond.
-    pub(crate) async fn is_behind(&self, address: &str, version: TableVersion) -> Option<bool> {
+    /// Returns false if a node confirms that it has a majority, or all changes that a table at `version` has.
+    pub(crate) async fn may_be_behind(&self, address: &str, version: TableVersion) -> bool {
         let request = TunnelRequest { captures: false, accepts_isolated: Some(version), ..self.template.clone() };
-        let (_, response) = timeout(CONNECT_TIMEOUT, self.request(address, &request)).await.ok()?.ok()?;
-        Some(response.error.is_some_and(|error| error.code() == ErrorCode::NotReady))
+        match timeout(CONNECT_TIMEOUT, self.request(address, &request)).await {
+            Ok(Ok((_, response))) => response.error.is_some_and(|error| error.code() == ErrorCode::NotReady),
+            Ok(Err(_)) | Err(_) => true,
+        }
     }
 
     /// Tries a node last until a probe finds that it works.
