@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
-use weft_cluster_registry::registry::{Service, State, claimed_addresses, is_draining, names};
+use weft_cluster_registry::registry::{ADDRESSES_KEY, Service, State, claimed_addresses, is_draining, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::accepts_grants;
+use weft_common::instance_metadata::UNREADY_KEY;
 use weft_proto::internal::v1::table_endpoint;
 use weft_proto::internal::v1::{
     AgentInstance, InstanceRecord, NetworkRule, PortRule, ServiceRecord, TableEndpoint, TableService, TableSigners,
@@ -110,12 +111,14 @@ impl Directory {
 
         let mut services = Vec::new();
         let mut by_fingerprint = BTreeMap::<_, Vec<_>>::new();
+        let unready = unready_pods(registry);
         for service in direct {
             let record = service.record();
             let section_name = keys::service(&name_of(record));
             let mut section = Section::from([entry(&section_name, &describe(registry, service))]);
             let mut has_open_port = false;
-            for instance in registry.instances_of(service).filter(|instance| accepts_grants(instance)) {
+            let awaited = unready.get(&(&*record.namespace, &*record.name)).into_iter().flatten();
+            for instance in awaited.chain(registry.instances_of(service)).filter(|instance| accepts_grants(instance)) {
                 let Some(fingerprint) = fingerprint(&instance.tls_ca_pem) else { continue };
                 by_fingerprint.entry(fingerprint.clone()).or_default().push((services.len(), instance.clone()));
                 add_instance(&mut section, registry, &holders, instance, fingerprint);
@@ -230,6 +233,23 @@ fn needs_no_node(record: &ServiceRecord) -> bool {
     record.name.starts_with(names::TCP)
         && record.balance() != Balance::Owned
         && record.policies.iter().all(has_only_aliases)
+}
+
+/// Returns the pods that each service waits for, as instances that are down. A rollout can finish while no node runs.
+fn unready_pods(registry: &State) -> BTreeMap<(&str, &str), Vec<Arc<InstanceRecord>>> {
+    let mut by_service = BTreeMap::<_, Vec<_>>::new();
+    // Only service discovery sets that port.
+    for port in registry.instances().filter(|instance| instance.pod_port != 0) {
+        for service in port.metadata.get(UNREADY_KEY).into_iter().flat_map(|services| services.split(',')) {
+            let mut instance = InstanceRecord::clone(port);
+            instance.service = service.to_owned();
+            (instance.healthy, instance.is_busy) = (false, false);
+            // Its own address keeps leading to the pod's port.
+            instance.metadata.remove(ADDRESSES_KEY);
+            by_service.entry((&*port.namespace, service)).or_default().push(Arc::new(instance));
+        }
+    }
+    by_service
 }
 
 fn is_open_port(registry: &State, instance: &InstanceRecord) -> bool {

@@ -9,7 +9,7 @@ use weft_cluster_registry::access;
 use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::registry::{ADDRESSES_KEY, State};
 use weft_cluster_registry::view::ClusterView;
-use weft_common::instance_metadata::{AGENT_DOMAIN, GRANTS_KEY};
+use weft_common::instance_metadata::{AGENT_DOMAIN, GRANTS_KEY, UNREADY_KEY};
 use weft_common::rng::SeededRng;
 use weft_proto::internal::v1::{
     AgentInstance, CallerIdentity, InstanceRecord, IssuedIdentity, NodeRecord, RegistryState, ServiceRecord,
@@ -279,6 +279,26 @@ fn nodes_keep_what_needs_them() {
         it.instances.push(instance(2, "http:db"));
     };
     assert_eq!(routes(declared), ["2", "21", "node"]);
+}
+
+#[test]
+fn only_a_caller_without_a_node_tries_the_pods_that_were_not_ready() {
+    for (pod_port, expected) in [(5432, "21"), (0, "2")] {
+        let mut registry = registry(2);
+        registry.grants.push(grant("caller", "alice"));
+        registry.services.push(service("tcp:pod_port.5432", Policy::default()));
+        registry.instances[0] = InstanceRecord { pod_port, ..instance(1, "tcp:pod_port.5432") };
+        registry.instances[0].metadata.insert(UNREADY_KEY.into(), DB.into());
+        let directory = directory(&registry, None);
+
+        let caller = table(&directory, &certified("alice"));
+        assert_eq!(hosts(&caller, ALIAS, NodeLink::Current).as_deref(), Some("2"));
+        assert_eq!(hosts(&caller, ALIAS, NodeLink::Absent).as_deref(), Some(expected));
+        assert_eq!(hosts(&caller, "10.0.0.1:5432", NodeLink::Absent), None);
+        let server = table(&directory, &certified("db"));
+        assert_eq!(admits(&server, &identity(&certified("alice"))), pod_port != 0);
+        assert!(!admits(&server, &identity(&certified("mallory"))));
+    }
 }
 
 #[test]

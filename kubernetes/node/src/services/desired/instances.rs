@@ -1,12 +1,13 @@
 //! Turns endpoints and the ports of pods into instances.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weft_cluster_registry::access::SERVICE_ACCOUNT;
 use weft_cluster_registry::registry::{DRAINING_KEY, check_put, is_port_open, names};
 use weft_cluster_routing::route::is_in_service;
+use weft_common::instance_metadata::UNREADY_KEY;
 use weft_proto::internal::v1::{InstanceRecord, PutInstance, ServiceDeclaration};
 
 use super::{Context, DesiredState, ORIGIN};
@@ -90,10 +91,12 @@ impl DesiredState {
             let server = source.server(endpoint, &template.service, context.agents);
             summary.add(endpoint, server);
             if endpoint.readiness == Readiness::NotServing {
-                if let Server::Announced(announced) = server
-                    && (names::is_grpc(&template.service) || template.service.starts_with(names::HTTP))
-                {
-                    self.request_ports.insert((announced.agent.address.clone(), endpoint.address.port()));
+                let Server::Announced(announced) = server else { continue };
+                let port = (announced.agent.address.clone(), endpoint.address.port());
+                if names::is_grpc(&template.service) || template.service.starts_with(names::HTTP) {
+                    self.request_ports.insert(port);
+                } else if best != Some(Readiness::NotServing) && template.namespace == source.namespace() {
+                    self.unready.entry(port).or_default().push(template.service.clone());
                 }
                 continue;
             }
@@ -195,7 +198,11 @@ impl DesiredState {
 
         for (announced, port) in ports {
             let namespace = &announced.pod.namespace;
-            let metadata = [(ORIGIN.to_owned(), format!("{namespace}/pods/{}", announced.pod.name))].into();
+            let mut metadata =
+                BTreeMap::from([(ORIGIN.to_owned(), format!("{namespace}/pods/{}", announced.pod.name))]);
+            if let Some(services) = self.unready.get(&(announced.agent.address.clone(), port)) {
+                metadata.insert(UNREADY_KEY.to_owned(), services.join(","));
+            }
             // Over TCP, callers could forge `weft-principal`. At an open port, they can do so anyway.
             let is_http = !is_port_open(announced.agent, port)
                 && self.request_ports.contains(&(announced.agent.address.clone(), port));

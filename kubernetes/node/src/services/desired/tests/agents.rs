@@ -175,6 +175,20 @@ fn a_service_is_in_the_mesh_from_its_first_agent_to_its_last() {
 }
 
 #[test]
+fn a_pod_that_is_not_ready_names_its_service_while_another_serves() {
+    let mut shop = Shop::new();
+    shop.at_level_7(|_| {});
+    shop.start_announced(1, false);
+    shop.start_announced(2, false);
+    for (first, expected) in [(READY, vec!["tcp:cart"]), (UNREADY, vec![])] {
+        shop.select(&[(1, first), (2, UNREADY)]);
+        let named =
+            shop.state.instances().filter_map(|it| it.metadata.get(weft_common::instance_metadata::UNREADY_KEY));
+        assert_eq!(Vec::from_iter(named), expected);
+    }
+}
+
+#[test]
 fn callers_stay_outside_until_nodes_can_call_every_ready_pod() {
     let mut shop = Shop { reaches_plain_pods: false, ..Shop::new() };
     shop.start(1, &[]);
