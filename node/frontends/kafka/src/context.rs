@@ -16,7 +16,7 @@ use weft_net::budget::MemoryBudget;
 
 use crate::KafkaConfig;
 use crate::codecs::ClientCodecs;
-use crate::fetch::ConversionCache;
+use crate::fetch::{ConversionCache, ReadAhead};
 use crate::metrics::KafkaMetrics;
 use crate::transactions::ConnectionBinding;
 
@@ -63,6 +63,7 @@ pub(crate) struct RequestContext {
     /// The `host:port` of the load balancer that the client connected through. If set, it is the only broker.
     pub(crate) load_balancer: Option<Arc<str>>,
     pub(crate) binding: Arc<ConnectionBinding>,
+    pub(crate) read_ahead: Arc<ReadAhead>,
     /// The client needs [`crate::epoch_reminders`].
     pub(crate) forgets_epochs: bool,
     /// See [`crate::fetch::survives_redirects`].

@@ -125,6 +125,7 @@ impl TestServer {
             version,
             load_balancer: None,
             binding: Default::default(),
+            read_ahead: Default::default(),
             forgets_epochs: false,
             survives_redirects: false,
         }

@@ -110,6 +110,7 @@ async fn run(
         sasl: SaslState::Idle,
         producer: ProduceSession::default(),
         binding: binding.clone(),
+        read_ahead: Default::default(),
         forgets_epochs: false,
         survives_redirects: false,
         redirect: Default::default(),

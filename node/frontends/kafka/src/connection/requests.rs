@@ -29,7 +29,7 @@ use super::responses::{QueuedRequest, Response};
 use crate::codecs::ClientCodecs;
 use crate::context::RequestContext;
 use crate::epoch_reminders::forgets_epochs;
-use crate::fetch::survives_redirects;
+use crate::fetch::{ReadAhead, survives_redirects};
 use crate::produce::ProduceSession;
 use crate::sasl::MECHANISMS;
 use crate::transactions::ConnectionBinding;
@@ -67,6 +67,7 @@ pub(super) struct RequestReader<'a> {
     pub(super) sasl: SaslState,
     pub(super) producer: ProduceSession,
     pub(super) binding: Arc<ConnectionBinding>,
+    pub(super) read_ahead: Arc<ReadAhead>,
     pub(super) forgets_epochs: bool,
     pub(super) survives_redirects: bool,
     pub(super) redirect: ConnectionRedirect,
@@ -167,6 +168,7 @@ impl RequestReader<'_> {
             version,
             load_balancer,
             binding: self.binding.clone(),
+            read_ahead: self.read_ahead.clone(),
             forgets_epochs: self.forgets_epochs,
             survives_redirects: self.survives_redirects,
         };

@@ -1,11 +1,12 @@
 //! Fetch: reads partitions from their shard leaders or from a replica in the client's rack, converts the batches, and waits for new events.
 //!
-//! A fetch keeps no state between requests. It alternates between reading all partitions and waiting, until it has `min_bytes`, a
+//! A fetch needs no state from earlier requests. It alternates between reading all partitions and waiting, until it has `min_bytes`, a
 //! partition has more than fits or has failed, or `max_wait_ms` has elapsed.
 
 mod allocator;
 mod conversions;
 mod partition;
+mod read_ahead;
 mod redirects;
 mod space;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use crate::context::RequestContext;
 use crate::topic_ids::TopicIdResolver;
 pub(crate) use conversions::ConversionCache;
 use partition::{PartitionFetch, PartitionStatus};
+pub(crate) use read_ahead::ReadAhead;
 pub(crate) use redirects::survives_redirects;
 use space::ResponseSpace;
 use topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
@@ -73,7 +75,7 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
     let bytes_max = unsigned(request.max_bytes).min(frontend.config.fetch_bytes_max.as_u64());
     let mut topics = resolve(context, request.topics).await;
     if request.isolation_level == READ_COMMITTED {
-        topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|it| it.query.is_committed_only = true);
+        topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(PartitionFetch::read_committed);
     }
     // A client without a rack expects the leader's offsets, for example to read up to a record that it has just produced.
     let source = if request.rack_id.is_empty() { ReadSource::Leader } else { ReadSource::Nearest };
@@ -81,6 +83,7 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
         redirects::redirect(context, &request.rack_id, &mut topics);
     }
     let mut fetch = PendingFetch { context, topics, source, space: ResponseSpace::new(grant, bytes_max) };
+    fetch.take_prepared().await;
     loop {
         fetch.read().await;
         if fetch.is_complete(unsigned(request.min_bytes)) || Instant::now() >= deadline {
@@ -112,6 +115,7 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
         let out_of_range = PartitionStatus::Failed(ErrorCode::OFFSET_OUT_OF_RANGE);
         partitions.filter(|it| it.status == out_of_range).for_each(|it| it.fail(UNAVAILABLE));
     }
+    fetch.prepare_next();
     allocator::retain_buffers_for(fetch.space.bytes());
     fetch.into_response()
 }
@@ -164,7 +168,7 @@ impl PendingFetch<'_> {
             partitions.extend(topic.partitions.iter_mut().filter(|partition| !partition.has_failed()));
         }
         let queries: Vec<PartitionQuery> = partitions.iter().map(|partition| partition.query).collect();
-        let wanted: u64 = queries.iter().map(|query| query.bytes_max).sum();
+        let wanted: u64 = partitions.iter().map(|partition| partition.read_bytes_max()).sum();
 
         if let Some(bytes_max) = self.space.reserve_read(wanted.min(READ_BYTES_MAX)) {
             let reads = frontend.backends.forward.read_batches(&queries, bytes_max, self.source).await;

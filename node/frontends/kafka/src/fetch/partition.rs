@@ -39,11 +39,17 @@ pub(super) struct PartitionFetch {
     index: i32,
     /// The next offset to read, and the bytes that the partition's limit still allows.
     pub(super) query: PartitionQuery,
+    /// The first value of `query`.
+    requested: PartitionQuery,
     pub(super) status: PartitionStatus,
+    /// Whether the request has promptly continued the connection's last response.
+    pub(super) is_sequential: bool,
     start_offset: u64,
     end_offset: u64,
     stable_offset: u64,
     records: BytesMut,
+    /// The records up to `query.offset`, while they do not count for the response yet.
+    prepared: BytesMut,
     uses_append_time: bool,
     compression: TopicCompression,
     /// The broker in the client's rack, if it should serve the partition.
@@ -62,23 +68,74 @@ impl PartitionFetch {
         let status =
             partition.as_ref().map_or_else(|code| PartitionStatus::Failed(*code), |_| PartitionStatus::Unavailable);
         let (query, numbering) = partition.unwrap_or_default();
+        let query = PartitionQuery {
+            // A negative offset is out of range, which only the leader may report.
+            offset: numbering.record_at(u64::try_from(request.fetch_offset).unwrap_or(u64::MAX)),
+            bytes_max: u64::try_from(request.partition_max_bytes).unwrap_or(0),
+            ..query
+        };
         PartitionFetch {
             index: request.partition,
-            query: PartitionQuery {
-                // A negative offset is out of range, which only the leader may report.
-                offset: numbering.record_at(u64::try_from(request.fetch_offset).unwrap_or(u64::MAX)),
-                bytes_max: u64::try_from(request.partition_max_bytes).unwrap_or(0),
-                ..query
-            },
+            query,
+            requested: query,
             status,
+            is_sequential: false,
             numbering,
             start_offset: 0,
             end_offset: 0,
             stable_offset: 0,
             records: BytesMut::new(),
+            prepared: BytesMut::new(),
             uses_append_time: topic.is_ok_and(|topic| topic.uses_append_time),
             compression: topic.map(|topic| topic.compression).unwrap_or_default(),
             preferred_broker: None,
+        }
+    }
+
+    /// Returns the topic's ID and the partition's index.
+    pub(super) fn id(&self) -> (u32, u32) {
+        (self.query.topic, self.query.partition)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.records.len() as u64
+    }
+
+    /// Returns its share of the next read, which has a batch even if the records are prepared.
+    pub(super) fn read_bytes_max(&self) -> u64 {
+        if self.prepared.is_empty() { self.query.bytes_max } else { self.requested.bytes_max }
+    }
+
+    pub(super) fn read_committed(&mut self) {
+        self.query.is_committed_only = true;
+        self.requested.is_committed_only = true;
+    }
+
+    /// Returns the same request from where this one has ended.
+    pub(super) fn successor(&self) -> PartitionFetch {
+        let query = PartitionQuery { offset: self.query.offset, ..self.requested };
+        let numbering = self.numbering.clone();
+        let status = PartitionStatus::Unavailable;
+        PartitionFetch {
+            query,
+            requested: query,
+            status,
+            records: BytesMut::new(),
+            prepared: BytesMut::new(),
+            numbering,
+            ..*self
+        }
+    }
+
+    /// Keeps the records of `prepared` for their turn, if that was the same request. The next read gets only the current offsets.
+    pub(super) fn adopt(&mut self, prepared: PartitionFetch, space: &mut ResponseSpace) {
+        let is_same = self.query == prepared.requested
+            && self.numbering == prepared.numbering
+            && (self.uses_append_time, self.compression) == (prepared.uses_append_time, prepared.compression);
+        if is_same && (1..=self.query.bytes_max).contains(&prepared.bytes()) && space.reserve_records(prepared.bytes())
+        {
+            self.query = PartitionQuery { bytes_max: 0, ..prepared.query };
+            self.prepared = prepared.records;
         }
     }
 
@@ -111,6 +168,10 @@ impl PartitionFetch {
         stored_bytes: u64,
         space: &mut ResponseSpace,
     ) {
+        // The collected records have been deleted since they were read.
+        if read.start_offset > self.requested.offset {
+            return self.deny(ErrorCode::OFFSET_OUT_OF_RANGE);
+        }
         if read.is_out_of_range {
             return self.fail(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
@@ -120,6 +181,16 @@ impl PartitionFetch {
         if let Some(broker) = self.preferred_broker {
             self.status = PartitionStatus::Redirected(broker);
             return;
+        }
+        if !self.prepared.is_empty() {
+            let records = std::mem::take(&mut self.prepared);
+            if !space.fits(records.len() as u64, self.requested.bytes_max) {
+                self.query = self.requested;
+                self.status = PartitionStatus::Limited;
+                return;
+            }
+            space.add(records.len() as u64);
+            self.records = records;
         }
         let readable_end = if self.query.is_committed_only { self.stable_offset } else { self.end_offset };
         self.status = match self.convert(context, read, stored_bytes, space).await {

@@ -25,6 +25,10 @@ impl ResponseSpace {
         self.bytes
     }
 
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
     pub(super) fn bytes_left(&self) -> u64 {
         self.bytes_max.saturating_sub(self.bytes)
     }
@@ -36,6 +40,11 @@ impl ResponseSpace {
 
     pub(super) fn add(&mut self, bytes: u64) {
         self.bytes += bytes;
+    }
+
+    /// Reserves memory for records that are already converted, unless they exceed the response's limit.
+    pub(super) fn reserve_records(&mut self, bytes: u64) -> bool {
+        bytes <= self.bytes_max && self.grant.grow(bytes)
     }
 
     /// Reserves memory to read and convert up to `wanted` bytes, and returns how many. Leaves a quarter of the budget to other

@@ -3,6 +3,7 @@
 mod compression;
 mod limits;
 mod offsets;
+mod read_ahead;
 mod waiting;
 
 use std::time::Duration;
