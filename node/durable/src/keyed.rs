@@ -129,7 +129,8 @@ impl DurableCalls {
                 DuplicateStep::Reject(failure) => return Err(failure),
                 DuplicateStep::Repeat if is_read_only => return Err(switching()),
                 _ if Instant::now() >= wait_until || respond.is_closed() => return Err(durable::in_progress()),
-                DuplicateStep::Wait | DuplicateStep::Repeat => self.pause(POLL_BACKOFF, &mut polls).await,
+                DuplicateStep::Wait => self.await_change(key, stored.offset, wait_until - Instant::now()).await,
+                DuplicateStep::Repeat => self.pause(POLL_BACKOFF, &mut polls).await,
             }
             known = self.read_until(key, wait_until).await.map_err(store::unavailable)?;
         };

@@ -24,7 +24,7 @@ use crate::headers::{self, IDEMPOTENCY_KEY, PREFER};
 use crate::plan::CallPlan;
 use crate::report::CallReport;
 use crate::request::{BufferedCall, stored_header};
-use crate::store::{self, POLL_BACKOFF, RecordChange, STORE_TIMEOUT, StoredRecord};
+use crate::store::{self, POLL_BACKOFF, RecordChange, RecordKey, STORE_TIMEOUT, StoredRecord};
 
 /// The longest time that a request waits for a call to end.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -149,15 +149,14 @@ impl DurableCalls {
     ) -> BoxFuture<'a, Result<CallReport, Error>> {
         Box::pin(async move {
             let until = Instant::now() + wait.min(WAIT_MAX);
-            let mut polls = 0;
             loop {
                 // The worker may not reach the call for a long time, so readers record the expiry.
-                let report = self.change_own(caller, id, durable::expired).await?;
+                let (report, key, offset) = self.change_own(caller, id, durable::expired).await?;
                 let left = until.saturating_duration_since(Instant::now());
                 if durable::is_final(report.call.state()) || left.is_zero() || self.0.parts.draining.is_cancelled() {
                     return Ok(report);
                 }
-                tokio::time::sleep(self.next_pause(POLL_BACKOFF, &mut polls).min(left)).await;
+                self.await_change(&key, offset, left).await;
             }
         })
     }
@@ -168,7 +167,7 @@ impl DurableCalls {
     /// `FAILED_PRECONDITION` if it is too late, and the errors of [`DurableCalls::get`].
     pub fn cancel<'a>(&'a self, caller: &'a Caller, id: &'a str) -> BoxFuture<'a, Result<CallReport, Error>> {
         Box::pin(async move {
-            let report = self.change_own(caller, id, durable::cancelled).await?;
+            let (report, ..) = self.change_own(caller, id, durable::cancelled).await?;
             let reason = match report.call.state() {
                 CallState::Cancelled => return Ok(report),
                 CallState::Queued | CallState::Running => "it has already started",
@@ -178,13 +177,13 @@ impl DurableCalls {
         })
     }
 
-    /// Reads a call of `caller`, and replaces its record if `change` returns another.
+    /// Reads a call of `caller`, and replaces its record if `change` returns another. Also returns the record's key and offset.
     async fn change_own(
         &self,
         caller: &Caller,
         id: &str,
         change: fn(&KeyedCallRecord, Millis) -> Option<KeyedCallRecord>,
-    ) -> Result<CallReport, Error> {
+    ) -> Result<(CallReport, RecordKey, u64), Error> {
         let not_found = || {
             let message = format!(
                 "there is no queued call {}: it belongs to another caller, or ended longer ago than the idempotency window",
@@ -213,11 +212,11 @@ impl DurableCalls {
             RecordChange::put(next)
         };
         let stored = self.update(&id.key, stored, until, &mut decide).await?;
-        let StoredRecord { record, .. } = stored.filter(|it| is_this_call(&it.record)).ok_or_else(not_found)?;
+        let StoredRecord { record, offset } = stored.filter(|it| is_this_call(&it.record)).ok_or_else(not_found)?;
         if is_changed && matches!(record.state(), CallState::Cancelled | CallState::Expired) {
             self.0.metrics.count_queued(record.state());
         }
-        Ok(CallReport::new(&id, record))
+        Ok((CallReport::new(&id, record), id.key, offset))
     }
 }
 

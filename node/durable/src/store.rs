@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use weft_batch::TOMBSTONE;
 use weft_cluster_base::errors::error;
 use weft_cluster_registry::registry::call_keys_topic;
@@ -12,7 +12,9 @@ use weft_cluster_routing::{durable, quota};
 use weft_common::Backoff;
 use weft_proto::internal::v1::KeyedCallRecord;
 use weft_proto::v1::condition::Expected;
-use weft_proto::v1::{Condition, Error, ErrorCode, Event, GetKeyRequest, PublishRequest, Retry, publish_result};
+use weft_proto::v1::{
+    Condition, Error, ErrorCode, Event, GetKeyRequest, GetKeyResponse, PublishRequest, Retry, publish_result,
+};
 
 use crate::DurableCalls;
 
@@ -20,6 +22,8 @@ use crate::DurableCalls;
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses between the reads of a record that another node is about to change.
 pub(crate) const POLL_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(10), Duration::from_millis(500));
+/// A claim or a queued call expires without a write.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of one write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
@@ -31,6 +35,13 @@ pub(crate) struct RecordKey {
     /// The service's registered name.
     pub(crate) service: String,
     pub(crate) digest: Bytes,
+}
+
+impl RecordKey {
+    fn lookup(&self, wait_absent_ms: u32) -> GetKeyRequest {
+        let topic = call_keys_topic(&self.service);
+        GetKeyRequest { topic, namespace: self.namespace.clone(), key: self.digest.clone(), wait_absent_ms }
+    }
 }
 
 /// A record, and the offset that a change must expect.
@@ -60,16 +71,27 @@ pub(crate) type Decide<'a> = &'a mut (dyn FnMut(Option<&KeyedCallRecord>) -> Rec
 impl DurableCalls {
     /// Reads a record linearizably.
     pub(crate) async fn read(&self, key: &RecordKey) -> Result<Option<StoredRecord>, Error> {
-        let topic = call_keys_topic(&key.service);
-        let request =
-            GetKeyRequest { topic, namespace: key.namespace.clone(), key: key.digest.clone(), wait_absent_ms: 0 };
-        let Some(latest) = self.0.parts.sessions.get_key(&self.0.parts.caller, request).await?.latest else {
+        let Some(latest) = self.0.parts.sessions.get_key(&self.0.parts.caller, key.lookup(0)).await?.latest else {
             return Ok(None);
         };
         let record = KeyedCallRecord::decode(latest.event.unwrap_or_default().data).map_err(|cause| {
             error(ErrorCode::Internal, format!("the record of this idempotency key cannot be decoded: {cause}"))
         })?;
         Ok(Some(StoredRecord { record, offset: latest.offset }))
+    }
+
+    /// Waits until the record at `offset` is replaced, for at most `wait`. Returns earlier so that the caller can check for expiry.
+    pub(crate) async fn await_change(&self, key: &RecordKey, offset: u64, wait: Duration) {
+        let wait = wait.min(EXPIRY_CHECK_INTERVAL);
+        let until = Instant::now() + wait;
+        let parts = &self.0.parts;
+        let request = key.lookup(wait.as_micros().div_ceil(1_000) as u32);
+        let lookup = parts.sessions.get_changed_key(&parts.caller, request, Some(offset));
+        let is_changed = |found: &GetKeyResponse| found.latest.as_ref().is_none_or(|latest| latest.offset != offset);
+        if !timeout_at(until, lookup).await.is_ok_and(|found| found.as_ref().is_ok_and(is_changed)) {
+            // The caller's own read reports a failure.
+            sleep_until(until).await;
+        }
     }
 
     /// Changes a record until `decide` keeps it, and returns that record. `expected` is a guess of the current one, which saves a

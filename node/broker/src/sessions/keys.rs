@@ -40,6 +40,20 @@ impl SessionManager {
         caller: &'a Caller,
         request: GetKeyRequest,
     ) -> BoxFuture<'a, Result<GetKeyResponse, Error>> {
+        self.get_changed_key(caller, request, None)
+    }
+
+    /// Like [`SessionManager::get_key`], but its wait also ends when the latest event is not the one at `known_offset`.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub fn get_changed_key<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: GetKeyRequest,
+        known_offset: Option<u64>,
+    ) -> BoxFuture<'a, Result<GetKeyResponse, Error>> {
         Box::pin(async move {
             let topic = self.topic(&request.namespace, &request.topic).await?;
             self.check(caller, Permission::Read, Resource::Topic(&topic.namespace, &topic.name))?;
@@ -67,7 +81,9 @@ impl SessionManager {
                     false => self.inner.forward.get_key(query.clone(), self.inner.config.open_timeout).await,
                 };
                 let response = response.map_err(|error| with_topic_name(error, &topic.name))?;
-                if response.latest.is_none() || Instant::now() >= until || self.inner.stop.is_cancelled() {
+                let has_changed =
+                    response.latest.as_ref().is_none_or(|latest| known_offset.is_some_and(|it| it != latest.offset));
+                if has_changed || Instant::now() >= until || self.inner.stop.is_cancelled() {
                     return Ok(response);
                 }
                 let partition = PartitionId { topic: TopicId(topic.id), index: response.partition };
