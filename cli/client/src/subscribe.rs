@@ -16,7 +16,9 @@ use super::offsets;
 use super::owners::OwnerMonitor;
 
 /// Maximum events in flight for a consumer group. `--count` lowers it, so that no more are delivered than are printed.
-const CREDIT: u64 = 256;
+const CREDIT: u64 = 4_096;
+/// The most printed events that wait for their ack. They are printed again if the command is killed.
+const UNACKED_MAX: usize = 64;
 
 /// The output format of an event.
 pub(super) enum EventFormat {
@@ -182,8 +184,7 @@ async fn consume(
         let attempt = Some(delivery.attempt);
         print(&EventLine { partition, offset, epoch: Some(epoch), attempt, event: &delivery.event }, form, output)?;
         handled.push((delivery.handle, copy_topic.map(|topic| weft_sdk::output(topic, delivery.event))));
-        // Ack after a quarter of the credit, so that the node does not run out of it.
-        if handled.len() as u64 >= CREDIT / 4 {
+        if handled.len() >= UNACKED_MAX {
             ack(&mut handled, output).await?;
         }
         printed += 1;
