@@ -362,11 +362,14 @@ impl ControlConnection {
 
     /// A node without a majority is better than none, because it follows Kubernetes. Its rejections could be wrong.
     async fn open_at_any_node(&self, token: &str) -> Result<OpenedControl, TunnelError> {
+        let with_version = || self.nodes.open_control(token.to_owned(), Some(self.table.borrow().version()));
         match self.nodes.open_control(token.to_owned(), None).await {
-            Err(failure @ TunnelError::NodeFailed(_)) => {
-                let version = self.table.borrow().version();
-                self.nodes.open_control(token.to_owned(), Some(version)).await.or(Err(failure))
-            }
+            Err(failure @ TunnelError::NodeFailed(_)) => with_version().await.or(Err(failure)),
+            // A rejection does not count if its node belongs to another cluster than the table.
+            Err(rejection) if self.table.borrow().identity().is_some() => match with_version().await {
+                Err(failure @ TunnelError::NodeFailed(_)) => Err(failure),
+                _ => Err(rejection),
+            },
             result => result,
         }
     }

@@ -41,7 +41,7 @@ pub use inbound::{FLIPPED_PORT_BIT, ListListeners, SourceRules};
 pub use outbound::Destination;
 pub use pod::{Pod, StrictPorts};
 pub use socket_table::{SocketPair, listening_addresses};
-pub use state::StateStore;
+pub use state::{StateStore, saved_addresses};
 pub use weft_tunnel::OWN_API;
 
 use bypasses::{BypassScope, MeshAddresses};

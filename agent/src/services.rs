@@ -73,8 +73,10 @@ impl ServiceDialer {
             Some(admitted) => admitted,
             None => match Box::pin(self.ask_node(request)).await {
                 // The node has just failed.
-                Err(error @ TunnelError::NodeFailed(_)) => {
-                    self.try_targets(request, &mut route, NodeLink::Absent, false).await.ok_or(error)?
+                Err(TunnelError::NodeFailed(reason)) => {
+                    let failure =
+                        TunnelError::NodeFailed(format!("no instance admits it, and no node responds: {reason}"));
+                    self.try_targets(request, &mut route, NodeLink::Absent, false).await.ok_or(failure)?
                 }
                 result => return result,
             },

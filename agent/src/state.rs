@@ -1,6 +1,7 @@
 //! The agent's key, and what it keeps to restart while no node responds.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,6 +124,22 @@ impl StateKeeper {
             }
         }
     }
+}
+
+/// Returns the mesh's addresses in a store, or `None` if its agent has never had them.
+///
+/// # Errors
+/// The state cannot be read.
+pub fn saved_addresses(store: &dyn StateStore) -> io::Result<Option<Vec<SocketAddr>>> {
+    let AgentState { captured, description, .. } = AgentState::decode(&*store.load()?)?;
+    let Some(captured) = captured else { return Ok(None) };
+    let mut addresses = Vec::from_iter(captured.added.iter().filter_map(|address| address.parse().ok()));
+    let cluster = description.unwrap_or_default();
+    for node in cluster.zones.keys().filter_map(|address| address.parse::<SocketAddr>().ok()) {
+        let ports = cluster.own_ports.keys().filter_map(|port| u16::try_from(*port).ok());
+        addresses.extend(ports.map(|port| SocketAddr::new(node.ip(), port)));
+    }
+    Ok(Some(addresses))
 }
 
 /// Gives an agent that has not contacted a node yet the knowledge of its predecessor.

@@ -77,14 +77,16 @@ impl InboundRelay {
         let visitor = Visitor { identity: &identity, signer: &signer, fingerprint: &fingerprint };
         let link = self.control.link();
         let rule = self.control.table.borrow().admit(&visitor, &instance, self.host.wall(), link)?;
-        // The agent would otherwise connect to any host that a caller names.
-        if !request.dialled_ip.is_empty() && !rule.ips.contains(&request.dialled_ip) {
-            return Err(Refusal::Denied);
-        }
         let tls_name = match u16::try_from(rule.pod_port) {
             Ok(port @ 1..) => pod_tls_name(port),
             _ => agent_tls_name(&instance.namespace, &instance.service),
         };
+        let port = self.ports.select(&tls_name).ok_or(Refusal::Denied)?;
+        // The agent would otherwise connect to any host that a caller names.
+        let ip = &request.dialled_ip;
+        if !ip.is_empty() && !rule.ips.contains(ip) && !ip.parse().is_ok_and(|ip| port.has_address(ip)) {
+            return Err(Refusal::Denied);
+        }
         let grant = GrantRequest {
             caller: identity.caller,
             caller_id: identity.caller_id,
@@ -92,6 +94,6 @@ impl InboundRelay {
             dialled_ip: request.dialled_ip,
             ..GrantRequest::default()
         };
-        Ok((grant, self.ports.select(&tls_name).ok_or(Refusal::Denied)?))
+        Ok((grant, port))
     }
 }

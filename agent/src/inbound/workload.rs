@@ -8,7 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 
+use tokio::sync::watch;
 use tokio::time::timeout;
+use weft_cluster_agent::ADDRESSES_KEY;
 use weft_host::{Connection, Host};
 use weft_tunnel::messages::AgentInstance;
 
@@ -29,6 +31,8 @@ pub(crate) struct WorkloadPort {
     pod_ips: Vec<IpAddr>,
     /// The agent's address, unless it listens on all.
     listen_ip: Option<IpAddr>,
+    /// Has the addresses that the host has now.
+    metadata: Option<watch::Receiver<Vec<(String, String)>>>,
     listeners: Listeners,
     untranslated_warning: Once,
     is_refused: AtomicBool,
@@ -48,6 +52,7 @@ impl WorkloadPort {
             address: port.address,
             names_address: port.names_address,
             pod_ips: Vec::new(),
+            metadata: Some(port.metadata.clone()),
             listeners: Listeners::new(port.address),
             untranslated_warning: Once::new(),
             is_refused: AtomicBool::new(false),
@@ -63,6 +68,7 @@ impl WorkloadPort {
             names_address: false,
             listen_ip: pod_ips.first().copied(),
             pod_ips,
+            metadata: None,
             listeners: Listeners::new((Ipv4Addr::LOCALHOST, port).into()),
             untranslated_warning: Once::new(),
             is_refused: AtomicBool::new(false),
@@ -82,6 +88,13 @@ impl WorkloadPort {
             );
         }
         if is_refused { Err(io::Error::new(io::ErrorKind::PermissionDenied, "no packet rules")) } else { Ok(()) }
+    }
+
+    /// Returns whether the agent reports an address now. The table lacks it while no node runs.
+    pub(super) fn has_address(&self, ip: IpAddr) -> bool {
+        let Some(metadata) = &self.metadata else { return false };
+        let address = SocketAddr::new(ip, self.address.port()).to_string();
+        metadata.borrow().iter().any(|(key, listed)| key == ADDRESSES_KEY && listed.split(' ').any(|it| it == address))
     }
 
     pub(super) fn is_of_pod(&self) -> bool {

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shutil
 import socket
 import struct
 import subprocess
@@ -343,6 +344,36 @@ def denied_connections_are_refused_until_they_are_permitted(_):
         run("standby", "nft delete table inet weft")
 
 
+def callers_reach_a_host_that_the_nodes_have_no_route_to(_):
+    for node in NODES:
+        run(node, f"ip route add unreachable {ip('db')}/32")
+    try:
+        for _ in range(12):
+            assert ask(ip("db"), b"echo") == b"echo"
+            time.sleep(1)
+    finally:
+        for node in NODES:
+            run(node, f"ip route del unreachable {ip('db')}/32")
+    until(lambda: healthy("tcp:app"))
+
+
+def the_rules_for_a_boot_refuse_the_mesh_of_the_last_state(_):
+    flags = "--capture 7411 --state-dir standby-state"
+    run("standby", f"install -d -o {site.AGENT_USER} standby-state")
+    site.install_rules("standby", flags)
+    agent = site.start_agent("standby", "workload", flags)
+    until(lambda: reaches("standby", "db", PORT) and any(ip("db").encode() in it.read_bytes() for it in Path("standby-state").glob("*.state")))
+    stop(agent)
+    run("standby", "nft flush ruleset")
+    try:
+        run("standby", f"./weft agent {flags} --install-rules {site.AGENT_USER} --incoming-only")
+        assert f"{ip('db')} . {PORT}" in run("standby", "nft list set inet weft mesh4")
+        assert f"{ip6('db')} . {PORT}" in run("standby", "nft list set inet weft mesh6")
+        assert reaches("standby", "outside", PORT)
+    finally:
+        run("standby", "nft flush ruleset")
+
+
 def a_node_that_is_cut_off_admits_no_revoked_caller(_):
     *majority, alone = NODES
     others = ", ".join(map(ip, majority))
@@ -547,6 +578,7 @@ def pgbench_survives_a_rolling_restart_and_a_minute_without_nodes(mesh):
         stop(mesh.agents["app0"])
         site.install_rules("app0", FLAGS["app0"])
         mesh.start_agent("app0")
+        until(lambda: "7411" in run("app0", "ss -ltn"))
         assert mesh.is_redirected("app0", "db")
         assert ask(ip("outside"), b"echo") == b"echo"
         run("app0", f"bash -c ': < /dev/tcp/{ip('outside')}/{PORT}'")
@@ -606,6 +638,23 @@ def strict_rules_close_all_other_ports_and_destinations(mesh):
     assert "refused" in run("outside", f"bash -c ': 2>&1 < /dev/tcp/{ip('app0')}/{PROXY_PORT}; true'")
 
 
+def nodes_that_return_with_empty_disks_revoke_nothing(mesh):
+    with connect(ip("db")) as server:
+        assert echoes(server)
+        for node in NODES:
+            mesh.nodes[node].kill()
+            mesh.nodes[node].wait()
+            shutil.rmtree(node)
+        for node in NODES:
+            mesh.nodes[node] = site.start_node(node)
+        for node in NODES:
+            site.await_node(node)
+        for _ in range(8):
+            assert echoes(server)
+            assert ask(ip("db"), b"echo") == b"echo"
+            time.sleep(1)
+
+
 CASES = [
     both_runs_of_the_table_agree,
     both_ways_of_installing_give_the_same_rules,
@@ -619,6 +668,8 @@ CASES = [
     a_stopped_agent_keeps_its_host_in_the_mesh,
     an_agent_that_reaches_no_node_stays_in_the_mesh,
     denied_connections_are_refused_until_they_are_permitted,
+    callers_reach_a_host_that_the_nodes_have_no_route_to,
+    the_rules_for_a_boot_refuse_the_mesh_of_the_last_state,
     a_node_that_is_cut_off_admits_no_revoked_caller,
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,
@@ -635,6 +686,7 @@ CASES = [
     a_successor_takes_over_while_old_connections_go_on,
     a_first_agent_lets_no_connection_out_before_a_node_has_responded,
     strict_rules_close_all_other_ports_and_destinations,
+    nodes_that_return_with_empty_disks_revoke_nothing,
 ]
 
 if __name__ == "__main__":

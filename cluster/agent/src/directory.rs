@@ -227,12 +227,13 @@ impl Directory {
     }
 }
 
-/// Returns whether a service is a TCP service without settings that only nodes can apply.
+/// Returns whether a service is a TCP service whose instances can all take any connection.
 fn needs_no_node(record: &ServiceRecord) -> bool {
-    let has_only_aliases = |policy: &Policy| *policy == Policy { aliases: policy.aliases.clone(), ..Policy::default() };
+    let has_subsets =
+        |policy: &Policy| !policy.split.is_empty() || !policy.header_routes.is_empty() || policy.mirror.is_some();
     record.name.starts_with(names::TCP)
         && record.balance() != Balance::Owned
-        && record.policies.iter().all(has_only_aliases)
+        && !record.policies.iter().any(has_subsets)
 }
 
 /// Returns the pods that each service waits for, as instances that are down. A rollout can finish while no node runs.
@@ -279,10 +280,12 @@ fn describe(registry: &State, service: &Service) -> TableService {
     let quota = registry.quota(&record.namespace).and_then(|record| record.quota.as_ref());
     let lacks_agent =
         |instance: &Arc<InstanceRecord>| (instance.healthy || instance.is_busy) && !accepts_grants(instance);
+    let has_only_aliases = |policy: &Policy| *policy == Policy { aliases: policy.aliases.clone(), ..Policy::default() };
     TableService {
         balance: record.balance,
         is_sticky: service.is_implicit() && record.balance() == Balance::Keyed,
         prefers_node: quota.is_some_and(|quota| quota.calls_per_second > 0 || quota.connections_max > 0)
+            || !record.policies.iter().all(has_only_aliases)
             || registry.instances_of(service).any(lacks_agent),
     }
 }

@@ -19,3 +19,4 @@ pub use evidence::Evidence;
 pub use route::{Choice, Load, NodeLink, Route, Target};
 pub use sections::Sections;
 pub use table::{Table, TableFeed, is_behind, version_of};
+pub use weft_cluster_registry::registry::ADDRESSES_KEY;

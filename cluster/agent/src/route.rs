@@ -77,13 +77,19 @@ impl Table {
         let is_dialled = !targets.is_empty();
         let named = targets.first().map(|target| target.instance.clone()).or(aliased)?;
         let service: TableService = self.get(&keys::service(&named))?;
-        if !is_dialled {
-            let target = |endpoint: TableEndpoint| {
+        // A floating address may have moved to another instance since the last node has gone. Only its agent responds there.
+        let dialled_ip = targets.first().filter(|it| it.instance.pod_port == 0).and_then(|it| it.dialled_ip);
+        if !is_dialled || (link == NodeLink::Absent && dialled_ip.is_some()) {
+            let claimants = Vec::from_iter(targets.iter().map(|target| target.instance.clone()));
+            for endpoint in
+                self.all::<TableEndpoint>(&keys::endpoint(&AgentInstance { address: String::new(), ..named.clone() }))
+            {
                 let instance =
                     AgentInstance { address: endpoint.address.clone(), pod_port: endpoint.pod_port, ..named.clone() };
-                Target { instance, endpoint, dialled_ip: None }
-            };
-            targets = self.all(&keys::endpoint(&named)).into_iter().map(target).collect();
+                if !claimants.contains(&instance) {
+                    targets.push(Target { instance, endpoint, dialled_ip });
+                }
+            }
         }
 
         if link == NodeLink::Current {

@@ -273,7 +273,9 @@ fn nodes_keep_what_needs_them() {
     let without_agent = |it: &mut RegistryState| it.instances.push(InstanceRecord { tls: false, ..instance(3, DB) });
     assert_eq!(routes(without_agent), ["node", "21", "node"]);
     let limited = |it: &mut RegistryState| it.services[0].policies[0].concurrency = Some(ConcurrencyLimit::default());
-    assert_eq!(routes(limited), ["node"; 3]);
+    assert_eq!(routes(limited), ["node", "21", "node"]);
+    let mirrored = |it: &mut RegistryState| it.services[0].policies[0].mirror = Some(Default::default());
+    assert_eq!(routes(mirrored), ["node"; 3]);
     let declared = |it: &mut RegistryState| {
         it.services.push(service("http:db", Policy::default()));
         it.instances.push(instance(2, "http:db"));
@@ -299,6 +301,17 @@ fn only_a_caller_without_a_node_tries_the_pods_that_were_not_ready() {
         assert_eq!(admits(&server, &identity(&certified("alice"))), pod_port != 0);
         assert!(!admits(&server, &identity(&certified("mallory"))));
     }
+}
+
+#[test]
+fn without_a_node_a_floating_address_is_tried_with_each_instance() {
+    let mut registry = registry(2);
+    registry.grants.push(grant("caller", "alice"));
+    registry.instances[1].metadata.insert(ADDRESSES_KEY.into(), "10.0.0.2:5432 10.0.0.9:5432".into());
+    let table = table(&directory(&registry, None), &certified("alice"));
+    assert_eq!(hosts(&table, "10.0.0.9:5432", NodeLink::Current).as_deref(), Some("2"));
+    assert_eq!(hosts(&table, "10.0.0.9:5432", NodeLink::Absent).as_deref(), Some("21"));
+    assert_eq!(hosts(&table, "10.0.0.2:5432", NodeLink::Absent).as_deref(), Some("2"));
 }
 
 #[test]

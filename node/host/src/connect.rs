@@ -1,5 +1,6 @@
 //! Connects to a name with several addresses, using whichever responds first.
 
+use std::io;
 use std::net::SocketAddr;
 
 use weft_common::address::{connect_first, is_loopback_or_link_local};
@@ -21,7 +22,7 @@ impl dyn Host {
     /// # Errors
     /// Describes why the name does not resolve, or why the last address tried failed.
     pub async fn connect_to(&self, name: &str) -> Result<Connection, String> {
-        self.connect_restricted(name, LocalAddresses::Allowed).await
+        self.connect_restricted(name, LocalAddresses::Allowed).await.map_err(|error| error.to_string())
     }
 
     /// Like [`connect_to`](Self::connect_to), for a name that a client has chosen. Its owner can change its addresses at any
@@ -29,18 +30,18 @@ impl dyn Host {
     ///
     /// # Errors
     /// Also fails, without connecting, if the name has a denied address.
-    pub async fn connect_restricted(&self, name: &str, local: LocalAddresses) -> Result<Connection, String> {
-        let found = self.resolve(name).await.map_err(|error| format!("look up {name}: {error}"))?;
+    pub async fn connect_restricted(&self, name: &str, local: LocalAddresses) -> io::Result<Connection> {
+        let found = self.resolve(name).await.map_err(|error| io::Error::other(format!("look up {name}: {error}")))?;
         if found.is_empty() {
-            return Err(format!("{name} has no address"));
+            return Err(io::Error::other(format!("{name} has no address")));
         }
         if local == LocalAddresses::Denied && found.iter().any(|at| is_loopback_or_link_local(at.ip())) {
-            return Err(format!(
+            return Err(io::Error::other(format!(
                 "{name} is a loopback or link-local address, which only a cluster administrator or a client on the node's \
                  machine can choose"
-            ));
+            )));
         }
-        connect_first(found, |at| self.connect(at), tokio::time::sleep).await.map_err(|error| error.to_string())
+        connect_first(found, |at| self.connect(at), tokio::time::sleep).await
     }
 
     /// Returns whether a client at `remote` runs on this machine.

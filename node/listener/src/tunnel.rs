@@ -46,6 +46,8 @@ pub trait TunnelBackend: ControlBackend {
     ) -> BoxFuture<'a, Result<TunnelTarget, TunnelRejection>>;
     /// Counts a tunnel whose caller has no valid token or no role as a denied call to its destination.
     fn record_denial<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, ()>;
+    /// Returns whether an agent's table is from another cluster than this node's.
+    fn is_of_other_cluster(&self, request: &TunnelRequest) -> bool;
     /// Resolves once another cluster has taken over, with the response that sends an agent there.
     fn redirected(&self) -> BoxFuture<'_, TunnelResponse>;
 }
@@ -156,6 +158,14 @@ impl ClientListener {
         }
         let tunnel = match self.admit_tunnel(&request, &peer).await {
             Ok(tunnel) => tunnel,
+            // Nodes that have lost their disks and founded a new cluster revoke nothing of the old one.
+            Err(Refusal { error: refusal, .. })
+                if weft_auth::is_refusal(&refusal) && backend.is_of_other_cluster(&request) =>
+            {
+                let message =
+                    format!("this node belongs to another cluster than the agent's last: {}", refusal.message);
+                return finish(io, Err(error(ErrorCode::NotReady, message))).await;
+            }
             Err(Refusal { error, caller }) => {
                 if weft_auth::is_refusal(&error) {
                     backend.record_denial(&caller, &request).await;

@@ -170,6 +170,11 @@ impl MeshTunnels {
 }
 
 impl TunnelBackend for MeshTunnels {
+    fn is_of_other_cluster(&self, request: &TunnelRequest) -> bool {
+        let own = self.view.borrow().registry.cluster_id();
+        request.accepts_isolated.is_some_and(|version| ![0, own].contains(&version.cluster_id))
+    }
+
     fn redirected(&self) -> BoxFuture<'_, TunnelResponse> {
         let mut views = self.view.clone();
         Box::pin(async move {

@@ -33,7 +33,7 @@ pub struct PodFlags {
     /// Install the rules of --print-rules for this user without the nft program, and exit. Requires NET_ADMIN.
     #[arg(long, value_name = "UID", conflicts_with = "print_rules")]
     pub install_rules: Option<u32>,
-    /// With --install-rules, only close the ports, and leave the rules for outgoing connections as they are. Use it while no agent runs.
+    /// With --install-rules, close the ports, and refuse only the outgoing connections to the mesh of --state-dir. Use it while no agent runs.
     #[arg(long, requires = "install_rules")]
     pub incoming_only: bool,
     /// Port that the rules leave open for direct connections, or with /udp only for UDP. Repeatable.

@@ -50,8 +50,11 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         return rules::commands(&args, user).iter().try_for_each(|rule| output.line(format_args!("{rule}")));
     }
     if let Some(user) = args.pod.install_rules {
-        let capture = if args.pod.incoming_only { None } else { args.capture };
-        return rules::install(&args::Agent { capture, ..args }, user);
+        return if args.pod.incoming_only {
+            rules::install_without_agent(args, user)
+        } else {
+            rules::install(&args, user)
+        };
     }
     if let Some(ip) = args.pod.pod_ip.filter(|_| args.pod.deregister) {
         return pod::deregister(ip).await;

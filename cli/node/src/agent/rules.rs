@@ -8,6 +8,7 @@ mod text;
 mod updates;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_cli_base::args::Agent;
@@ -15,6 +16,7 @@ use weft_cli_base::failure::Failure;
 use weft_common::open_port::OpenPort;
 use weft_kubernetes_cli::lifecycle::PROBE_PORT;
 
+use super::state_file::StateFile;
 use updates::Marker;
 pub(crate) use updates::MarkerSender;
 
@@ -341,7 +343,23 @@ pub(super) fn commands(args: &Agent, user: u32) -> Vec<String> {
 /// Has the effect of [`commands`], without the `nft` program, which Weft's image lacks. Also resets the direct connections to the
 /// ports that it closes.
 pub(crate) fn install(args: &Agent, user: u32) -> Result<(), Failure> {
-    let rules = netlink::Rules { sets: sets(args), chains: chains(args, user), is_partial: args.pod.incoming_only };
+    install_with(args, user, None)
+}
+
+/// Of the outgoing connections, refuses only those to the addresses in the agent's last state. A boot needs the others.
+pub(super) fn install_without_agent(args: Agent, user: u32) -> Result<(), Failure> {
+    let store = args.state_dir.clone().map(|directory| StateFile { directory });
+    let addresses = store.map_or(Ok(None), |store| weft_agent::saved_addresses(&store)).unwrap_or_else(|error| {
+        eprintln!("warning: cannot read the agent's last state, so outgoing connections bypass the mesh: {error}");
+        None
+    });
+    let capture = addresses.as_ref().and(args.capture);
+    install_with(&Agent { capture, close_destinations: false, ..args }, user, capture.and(addresses))
+}
+
+fn install_with(args: &Agent, user: u32, addresses: Option<Vec<SocketAddr>>) -> Result<(), Failure> {
+    let is_partial = args.pod.incoming_only;
+    let rules = netlink::Rules { sets: sets(args), chains: chains(args, user), is_partial, addresses };
     rules.install().map_err(|error| {
         Failure::failed(format!(
             "cannot install the rules: {error}; this requires NET_ADMIN, and Linux 5.2 or later with nftables"

@@ -1,5 +1,6 @@
 //! One health check, made over a new connection as the instance's settings specify.
 
+use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,7 +34,7 @@ const PREFACE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) enum CheckError {
     /// The instance accepted the connection or is a ready pod, but did not respond in time.
     Unanswered(String),
-    /// The host of an agent did not respond at all.
+    /// The host of an agent did not respond at all, or this node has no route to it.
     Silent(String),
     /// An HTTP server returned a status with which frameworks reject an unknown `Host`.
     HostRejected(String),
@@ -60,7 +61,10 @@ impl CheckError {
 pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord, host: &str) -> Result<(), CheckError> {
     let endpoint = &InstanceEndpoint::of(record);
     let connecting = async {
-        let connection = dialer.connect(endpoint).await?;
+        let connection = dialer.connect(endpoint).await.map_err(|error| match error.kind() {
+            HostUnreachable | NetworkUnreachable if endpoint.is_agent() => CheckError::Silent(error.to_string()),
+            _ => CheckError::Failed(error.to_string()),
+        })?;
         Ok(async move { Ok(dialer.set_up(connection, endpoint, app_protocol(record)).await?.io) })
     };
     if let Some(Kind::ThriftMethod(_)) = kind(record) {
@@ -120,7 +124,7 @@ fn kind(record: &InstanceRecord) -> Option<&Kind> {
 
 /// `connecting` resolves when TCP has connected, with the handshakes that remain.
 async fn check_connection(
-    connecting: impl Future<Output = Result<impl Future<Output = Result<Box<dyn Io>, String>>, String>>,
+    connecting: impl Future<Output = Result<impl Future<Output = Result<Box<dyn Io>, String>>, CheckError>>,
     record: &InstanceRecord,
     host: &str,
 ) -> Result<(), CheckError> {

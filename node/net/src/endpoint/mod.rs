@@ -9,6 +9,7 @@ pub mod thrift;
 
 use std::any::Any;
 use std::fmt;
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -100,6 +101,12 @@ pub struct CaFileError(String);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DialError(String);
+
+impl From<io::Error> for DialError {
+    fn from(error: io::Error) -> DialError {
+        DialError(error.to_string())
+    }
+}
 
 impl From<DialError> for String {
     fn from(error: DialError) -> String {
@@ -243,9 +250,9 @@ impl Dialer {
     /// The first step of [`Dialer::open`]: DNS and TCP.
     ///
     /// # Errors
-    /// Returns a message if the lookup or the connection fails.
-    pub async fn connect(&self, endpoint: &InstanceEndpoint) -> Result<Connection, DialError> {
-        self.host.connect_restricted(&endpoint.address, endpoint.local_addresses).await.map_err(DialError)
+    /// The lookup or the connection fails.
+    pub async fn connect(&self, endpoint: &InstanceEndpoint) -> io::Result<Connection> {
+        self.host.connect_restricted(&endpoint.address, endpoint.local_addresses).await
     }
 
     /// The second step of [`Dialer::open`]: TLS, if the endpoint has it.

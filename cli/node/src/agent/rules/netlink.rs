@@ -4,11 +4,15 @@
 //! attributes whose numbers follow.
 
 use std::io::{self, Read};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use socket2::{Socket, Type};
 use weft_agent::FLIPPED_PORT_BIT;
 
-use super::{Chain, Family, OWNED_TABLE, Protocol, SET_SIZE, Set, Step, TABLE, UPDATES_CHAIN};
+use super::{
+    ADDRESS_TTL, Chain, FAMILIES, Family, LOADED_TTL, OWNED_TABLE, Protocol, SET_SIZE, Set, Step, TABLE, UPDATES_CHAIN,
+};
 
 const AF_NETLINK: i32 = 16;
 const NETLINK_NETFILTER: i32 = 12;
@@ -23,6 +27,9 @@ const NEW_CHAIN: u16 = 0xa03;
 const NEW_RULE: u16 = 0xa06;
 const DELETE_RULES: u16 = 0xa08;
 const NEW_SET: u16 = 0xa09;
+const NEW_ELEMENTS: u16 = 0xa0c;
+/// An attribute has at most 64 KiB.
+const ELEMENTS_MAX: usize = 1_000;
 
 const REQUEST: u16 = 1;
 const ACK: u16 = 4;
@@ -75,6 +82,8 @@ pub(super) struct Rules {
     pub(super) chains: Vec<Chain>,
     /// Whether the table's other chains keep their rules.
     pub(super) is_partial: bool,
+    /// If set, the rules redirect only these, and any that they already have.
+    pub(super) addresses: Option<Vec<SocketAddr>>,
 }
 
 impl Rules {
@@ -84,14 +93,26 @@ impl Rules {
     /// else delete it, not even `nft flush ruleset`, until the socket closes.
     pub(super) fn install(&self) -> io::Result<()> {
         if let Some(owner) = socket_on_stdin() {
-            match exchange(&owner, &self.transaction(OWNED_TABLE)) {
+            match self.install_at(&owner, OWNED_TABLE) {
                 // Owners need Linux 5.12.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
                 result => return result,
             }
         }
         let socket = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_NETFILTER.into()))?;
-        exchange(&socket, &self.transaction(TABLE))
+        self.install_at(&socket, TABLE)
+    }
+
+    fn install_at(&self, socket: &Socket, table: &str) -> io::Result<()> {
+        exchange(socket, &self.transaction(table))?;
+        let Some(addresses) = &self.addresses else { return Ok(()) };
+        for family in FAMILIES {
+            let keys = Vec::from_iter(addresses.iter().filter_map(|address| address_key(family, *address)));
+            for keys in keys.chunks(ELEMENTS_MAX) {
+                exchange(socket, &add_elements(table, Set::Mesh(family), keys, ADDRESS_TTL))?;
+            }
+        }
+        exchange(socket, &add_elements(table, Set::Loaded, &FAMILIES.map(|family| vec![family as u8]), LOADED_TTL))
     }
 
     fn transaction(&self, name: &str) -> Vec<u8> {
@@ -152,6 +173,26 @@ impl Rules {
         batch.extend(message(BATCH_END, 0, &[]));
         batch
     }
+}
+
+/// Each field fills whole registers of 4 bytes.
+fn address_key(family: Family, address: SocketAddr) -> Option<Vec<u8>> {
+    let ip = match (family, address.ip().to_canonical()) {
+        (Family::Ipv4, IpAddr::V4(ip)) => ip.octets().to_vec(),
+        (Family::Ipv6, IpAddr::V6(ip)) => ip.octets().to_vec(),
+        _ => return None,
+    };
+    Some([&ip[..], &address.port().to_be_bytes(), &[0; 2]].concat())
+}
+
+fn add_elements(table: &str, set: Set, keys: &[Vec<u8>], ttl: Duration) -> Vec<u8> {
+    // NFTA_LIST_ELEM, NFTA_SET_ELEM_{KEY, TIMEOUT}, NFTA_DATA_VALUE, and NFTA_SET_ELEM_LIST_{TABLE, SET, ELEMENTS}
+    let timeout = attribute(4, &(ttl.as_millis() as u64).to_be_bytes());
+    let elements =
+        Vec::from_iter(keys.iter().map(|key| nested(1, &[nested(1, &[attribute(1, key)]), timeout.clone()])));
+    let attributes = [string(1, table), string(2, set.name()), nested(3, &elements)];
+    [message(BATCH_BEGIN, 0, &[]), message(NEW_ELEMENTS, CREATE | ACK, &attributes), message(BATCH_END, 0, &[])]
+        .concat()
 }
 
 #[cfg(target_os = "linux")]

@@ -95,7 +95,7 @@ impl DesiredState {
                 let port = (announced.agent.address.clone(), endpoint.address.port());
                 if names::is_grpc(&template.service) || template.service.starts_with(names::HTTP) {
                     self.request_ports.insert(port);
-                } else if best != Some(Readiness::NotServing) && template.namespace == source.namespace() {
+                } else if template.namespace == source.namespace() {
                     self.unready.entry(port).or_default().push(template.service.clone());
                 }
                 continue;

@@ -47,7 +47,8 @@ impl Connector {
 
     async fn open(&self, url: &str) -> Result<TokioIo<OpenConnection>, String> {
         let Webhook { tls, address } = Webhook::read(url)?;
-        let Connection { io, remote } = self.host.connect_restricted(&address, self.local_addresses).await?;
+        let Connection { io, remote } =
+            self.host.connect_restricted(&address, self.local_addresses).await.map_err(|error| error.to_string())?;
         // Check the connected address instead of the name, because a name can resolve differently each time.
         if !self.local && is_loopback_or_link_local(remote.ip()) {
             return Err(format!("{remote} is a loopback or link-local address, but handlers.webhook_local is false"));

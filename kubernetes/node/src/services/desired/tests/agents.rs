@@ -175,12 +175,12 @@ fn a_service_is_in_the_mesh_from_its_first_agent_to_its_last() {
 }
 
 #[test]
-fn a_pod_that_is_not_ready_names_its_service_while_another_serves() {
+fn a_pod_that_is_not_ready_names_its_service() {
     let mut shop = Shop::new();
     shop.at_level_7(|_| {});
     shop.start_announced(1, false);
     shop.start_announced(2, false);
-    for (first, expected) in [(READY, vec!["tcp:cart"]), (UNREADY, vec![])] {
+    for (first, expected) in [(READY, vec!["tcp:cart"]), (UNREADY, vec!["tcp:cart"; 2])] {
         shop.select(&[(1, first), (2, UNREADY)]);
         let named =
             shop.state.instances().filter_map(|it| it.metadata.get(weft_common::instance_metadata::UNREADY_KEY));
