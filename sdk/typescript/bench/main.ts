@@ -1,14 +1,15 @@
-// Measures publishing and consuming with this SDK or with the NATS JetStream client.
-// Usage: main.js weft|nats ADDRESS EVENTS
+// Measures publishing and consuming with this SDK, with the NATS JetStream client, or with BullMQ.
+// Usage: main.js weft|nats|bullmq ADDRESS EVENTS
 
 import { AckPolicy, jetstream, jetstreamManager } from "@nats-io/jetstream";
 import { connect as connectNats } from "@nats-io/transport-node";
+import { Queue, Worker } from "bullmq";
 import { connect } from "weft-mesh-sdk";
 
 const NAME = "bench";
 const DATA = Buffer.alloc(128, "x");
 const KEYS = Array.from({ length: 1000 }, (_, index) => `key-${index}`);
-/** Both clients get the same limits for unacknowledged publishes and for prefetched deliveries. */
+/** All clients get the same limits for unacknowledged publishes and for prefetched deliveries. */
 const PUBLISH_WINDOW = 4096;
 const PREFETCH = 1000;
 
@@ -59,6 +60,26 @@ async function nats(address: string): Promise<Subject> {
     };
 }
 
+function bullmq(address: string): Subject {
+    const { hostname, port } = new URL(`redis://${address}`);
+    const connection = { host: hostname, port: Number(port) };
+    const queue = new Queue(NAME, { connection });
+    return {
+        publish: () => queue.add(NAME, DATA.toString(), { removeOnComplete: true }),
+        async consume(events) {
+            let remaining = events;
+            const worker = new Worker(NAME, () => Promise.resolve(), { connection, concurrency: PREFETCH });
+            await new Promise<void>((resolve) => {
+                worker.on("completed", () => {
+                    if (--remaining === 0) resolve();
+                });
+            });
+            await worker.close();
+        },
+        close: () => queue.close(),
+    };
+}
+
 async function perSecond(events: number, run: () => Promise<unknown>): Promise<number> {
     const start = performance.now();
     await run();
@@ -67,10 +88,10 @@ async function perSecond(events: number, run: () => Promise<unknown>): Promise<n
 
 async function main([system, address, count]: string[]): Promise<void> {
     const events = Number(count);
-    if ((system !== "weft" && system !== "nats") || !address || !(events > 0)) {
-        throw new Error("usage: main.js weft|nats ADDRESS EVENTS");
+    if ((system !== "weft" && system !== "nats" && system !== "bullmq") || !address || !(events > 0)) {
+        throw new Error("usage: main.js weft|nats|bullmq ADDRESS EVENTS");
     }
-    const subject = await { weft, nats }[system](address);
+    const subject = await { weft, nats, bullmq }[system](address);
     let published = 0;
     const publishInTurn = async () => {
         while (published < events) await subject.publish(published++);

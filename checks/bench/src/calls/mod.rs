@@ -24,7 +24,7 @@ use crate::{http1, table, targets};
 
 pub(crate) use self::grpc::SERVICE;
 pub(crate) use self::load::{callers, callers_over};
-pub(crate) use self::proxies::{Process, installed, start_echo};
+pub(crate) use self::proxies::{Process, free_address, installed, start_echo, start_haproxy, start_proxy};
 pub(crate) use self::routes::{start_behind, start_echo_behind};
 pub(crate) use self::thrift::Wire;
 

@@ -54,9 +54,9 @@ impl Drop for Process {
 }
 
 /// A running third-party proxy.
-pub(super) struct Proxy {
-    pub(super) address: String,
-    pub(super) processes: Vec<Process>,
+pub(crate) struct Proxy {
+    pub(crate) address: String,
+    pub(crate) processes: Vec<Process>,
 }
 
 /// Checks that a program is in `PATH`.
@@ -81,7 +81,7 @@ pub(crate) fn start_echo(protocol: Protocol) -> Result<(Process, String)> {
     Ok((process, format!("127.0.0.1:{}", port.trim())))
 }
 
-pub(super) fn free_address() -> Result<String> {
+pub(crate) fn free_address() -> Result<String> {
     Ok(TcpListener::bind("127.0.0.1:0").context("find a free port")?.local_addr()?.to_string())
 }
 
@@ -115,7 +115,7 @@ pub(super) fn start_nginx(directory: &Path, echo: &str, protocol: Protocol) -> R
 }
 
 /// Starts HAProxy in front of an echo server: in HTTP mode for gRPC and HTTP/1.1, and in TCP mode for Thrift.
-pub(super) fn start_haproxy(directory: &Path, echo: &str, protocol: Protocol) -> Result<Proxy> {
+pub(crate) fn start_haproxy(directory: &Path, echo: &str, protocol: Protocol) -> Result<Proxy> {
     installed("haproxy", "install the package `haproxy`")?;
     let address = free_address()?;
     let (mode, protocol_option, reuse) = match protocol {
@@ -137,7 +137,7 @@ pub(super) fn start_haproxy(directory: &Path, echo: &str, protocol: Protocol) ->
 }
 
 /// Starts a proxy, and waits briefly in case it rejects its configuration and exits.
-pub(super) fn start_proxy(command: &mut Command, address: String) -> Result<Proxy> {
+pub(crate) fn start_proxy(command: &mut Command, address: String) -> Result<Proxy> {
     let mut process = Process::start(command)?;
     std::thread::sleep(Duration::from_millis(500));
     let ended = process.0.try_wait()?;

@@ -7,6 +7,7 @@ mod cli;
 mod http;
 mod input;
 mod native;
+mod peers;
 mod rows;
 mod sdk_events;
 mod sdk_items;
@@ -41,7 +42,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let seed = args.seed.unwrap_or(SystemTime::UNIX_EPOCH.elapsed()?.as_secs());
     eprintln!("seed {seed}");
     let mut rows = Rows::new(&args.only);
-    for input in Input::both(seed) {
+    for (index, input) in Input::both(seed).into_iter().enumerate() {
         let cluster = settled_cluster(3, &[KAFKA_LISTENER]).await?;
         let client = Client::builder().servers(cluster.addresses()).connect().await?;
         let site = Site { cluster, client, nats: durable_nats()?, input };
@@ -55,10 +56,17 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         }
         rows.interface = format!("rust, {}", site.input);
         native::measure(&mut rows, &site).await;
+        peers::measure_keys(&mut rows, &site).await?;
+        // Its program has its own payload.
+        if index == 0 && args.language.contains(&Language::Typescript) {
+            rows.interface = "typescript, 128 B".to_owned();
+            peers::measure_jobs(&mut rows, &site).await?;
+        }
         rows.interface = format!("CLI, {}", site.input);
         cli::measure(&mut rows, &site).await;
         rows.interface = format!("HTTP, {}", site.input);
         http::measure(&mut rows, &site).await;
+        peers::measure_calls(&mut rows, &site).await?;
         rows.interface = format!("Kafka, {}", site.input);
         native::measure_kafka(&mut rows, &site).await;
     }

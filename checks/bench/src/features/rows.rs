@@ -32,17 +32,36 @@ pub(super) struct Site {
 /// The seconds that one operation takes, and that the servers spend on it.
 #[derive(Clone, Copy)]
 pub(super) struct Cost {
-    wall: f64,
-    cpu: f64,
+    pub(super) wall: f64,
+    pub(super) cpu: f64,
 }
 
-async fn cost_at(servers: &[u32], operations: usize, work: impl Future<Output = Result<()>>) -> Result<Cost> {
+pub(super) async fn cost_at(
+    servers: &[u32],
+    operations: usize,
+    work: impl Future<Output = Result<()>>,
+) -> Result<Cost> {
     let before = Threads::of(servers)?;
     let began = Instant::now();
     work.await?;
     let wall = began.elapsed().as_secs_f64();
     let cpu_ns: u64 = Threads::of(servers)?.cpu_since(&before).iter().map(|(_, cpu_ns)| cpu_ns).sum();
     Ok(Cost { wall: wall / operations as f64, cpu: cpu_ns as f64 / 1e9 / operations as f64 })
+}
+
+/// Measures [`SEQUENTIAL`] operations, one after the other, after one that opens their streams.
+pub(super) async fn cost_of_each_at(
+    servers: &[u32],
+    mut operation: impl AsyncFnMut(usize) -> Result<()>,
+) -> Result<Cost> {
+    operation(SEQUENTIAL).await?;
+    let all = async {
+        for number in 0..SEQUENTIAL {
+            operation(number).await?;
+        }
+        Ok(())
+    };
+    Box::pin(cost_at(servers, SEQUENTIAL, all)).await
 }
 
 impl Site {
@@ -54,16 +73,8 @@ impl Site {
         Box::pin(async move { cost_at(&self.cluster.pids(), operations, work).await })
     }
 
-    /// Measures [`SEQUENTIAL`] operations, one after the other, after one that opens their streams.
-    pub(super) async fn cost_of_each(&self, mut operation: impl AsyncFnMut(usize) -> Result<()>) -> Result<Cost> {
-        operation(SEQUENTIAL).await?;
-        let all = async {
-            for number in 0..SEQUENTIAL {
-                operation(number).await?;
-            }
-            Ok(())
-        };
-        self.cost(SEQUENTIAL, all).await
+    pub(super) async fn cost_of_each(&self, operation: impl AsyncFnMut(usize) -> Result<()>) -> Result<Cost> {
+        cost_of_each_at(&self.cluster.pids(), operation).await
     }
 
     pub(super) async fn new_topic(&self) -> Result<String> {

@@ -1,5 +1,6 @@
 //! Weft and its peers in alternating rounds: NATS and Kafka for events, nginx, HAProxy and Envoy for calls.
 
+pub(crate) mod etcd;
 mod kafka;
 pub(crate) mod nats;
 pub(crate) mod nats_client;

@@ -11,7 +11,7 @@ use super::nats::{self, Nats};
 use crate::rounds::median;
 
 /// The topic, and the stream, that the programs use.
-const TOPIC: &str = "bench";
+pub(crate) const TOPIC: &str = "bench";
 const MEASURES: [&str; 2] = ["publish_per_s", "consume_per_s"];
 
 #[derive(clap::Args)]
@@ -65,7 +65,7 @@ async fn on_nats(language: &str, events: u32) -> Result<[f64; 2]> {
 }
 
 /// Runs a language's benchmark program, and returns its rates in the order of `MEASURES`.
-fn measure(language: &str, system: &str, address: &str, events: u32) -> Result<[f64; 2]> {
+pub(crate) fn measure(language: &str, system: &str, address: &str, events: u32) -> Result<[f64; 2]> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../sdk/{language}/ci.sh"));
     let mut command = Command::new(script);
     command.args(["bench", system, address, &events.to_string()]).stderr(Stdio::inherit());

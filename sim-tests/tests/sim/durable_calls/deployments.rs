@@ -67,6 +67,26 @@ fn declined_calls_use_no_key_and_block_only_their_own_order() {
     run_scenario(Plan::calm(601), declined_calls);
 }
 
+async fn awaited_calls(shared: WorkloadContext) -> turmoil::Result {
+    let client = start(&shared).await?;
+    let mut overheads = Vec::new();
+    for key in 0..9 {
+        let work_ms = 2_000 + 130 * key;
+        let ids = submit(&client, [Transfer { work_ms, ..Transfer::new(key) }.queued(key)]).await?;
+        let submitted_at = tokio::time::Instant::now();
+        expect_state(&client, &ids, CallState::Completed).await?;
+        overheads.push(submitted_at.elapsed().saturating_sub(ms(work_ms)));
+    }
+    // The first call also starts the queue's consumer.
+    assert!(overheads[1..].iter().all(|overhead| *overhead < ms(150)), "{overheads:?}");
+    Ok(())
+}
+
+#[test]
+fn a_client_learns_at_once_that_its_call_has_ended() {
+    run_scenario(Plan::calm(607), awaited_calls);
+}
+
 async fn empty_subset(shared: WorkloadContext) -> turmoil::Result {
     let client = start(&shared).await?;
     let subset = Some(Subset { metadata: [("version".into(), "v2".into())].into() });
