@@ -140,15 +140,14 @@ fn find_llvm_profdata() -> Result<PathBuf> {
 
 /// The share of a profile's functions for which a binary has a symbol.
 fn matched_percent(profile: &[u8], binary: &[u8]) -> usize {
-    let profiled = symbol_hashes(profile);
-    100 * profiled.intersection(&symbol_hashes(binary)).count() / profiled.len().max(1)
+    let profiled = rust_symbols(profile);
+    100 * profiled.intersection(&rust_symbols(binary)).count() / profiled.len().max(1)
 }
 
-/// The hashes at the end of the Rust symbols in a file. They change with the compiler, and with a crate's version and dependencies.
-fn symbol_hashes(file: &[u8]) -> HashSet<&[u8]> {
-    let hashes =
-        file.windows("17h0123456789abcdefE".len()).filter_map(|it| it.strip_prefix(b"17h")?.strip_suffix(b"E"));
-    hashes.filter(|hash| hash.iter().all(u8::is_ascii_hexdigit)).collect()
+/// The mangled Rust symbols in a file. They change with the compiler, and with a crate's version and dependencies.
+fn rust_symbols(file: &[u8]) -> HashSet<&[u8]> {
+    let words = file.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    words.filter(|word| word.starts_with(b"_R")).collect()
 }
 
 #[cfg(test)]
@@ -156,11 +155,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_function_matches_only_with_the_same_symbol_hash() {
-        let profile = b"\x01_ZN4weft4read17h00000000000000aaE\x07weft.cgu.0;_ZN4weft5write17h00000000000000bbE";
+    fn a_function_matches_only_with_the_same_symbol() {
+        let profile = b"\0_RNvCs4LtzJodz7tZ_4weft4read\x07weft.cgu.0;_RNvCs4LtzJodz7tZ_4weft5write";
         assert_eq!(matched_percent(profile, profile), 100);
-        let rebuilt = b"_ZN4weft4read17h00000000000000aaE\0_ZN4weft5write17h00000000000000ccE\0";
+        let rebuilt = b"_RNvCs4LtzJodz7tZ_4weft4read.llvm.1\0_RNvCs9mXbQ2e1a0c_4weft5write\0";
         assert_eq!(matched_percent(profile, rebuilt), 50);
-        assert_eq!(matched_percent(b"17hello, not a symbE", b"17hello, not a symbE"), 0);
+        assert_eq!(matched_percent(b"not a symbol", b"not a symbol"), 0);
     }
 }
