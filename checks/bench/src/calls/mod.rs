@@ -26,7 +26,7 @@ pub(crate) use self::grpc::SERVICE;
 pub(crate) use self::load::{callers, callers_over};
 pub(crate) use self::proxies::{Process, free_address, installed, start_echo, start_haproxy, start_proxy};
 pub(crate) use self::routes::{start_behind, start_echo_behind};
-pub(crate) use self::thrift::Wire;
+pub(crate) use self::thrift::{Wire, connect as thrift_caller};
 
 /// How long a route may take to finish its last calls after the measured time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

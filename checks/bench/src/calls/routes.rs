@@ -121,12 +121,12 @@ pub(crate) async fn start_behind(cluster: &Cluster) -> Result<Process> {
     start_echo_behind(cluster, Protocol::Grpc).await
 }
 
-/// Like [`start_behind`], for gRPC or HTTP/1.1.
+/// Like [`start_behind`], for any protocol. A Thrift service has sessions.
 pub(crate) async fn start_echo_behind(cluster: &Cluster, protocol: Protocol) -> Result<Process> {
     let (echo, address) = start_echo(protocol)?;
     let nodes = cluster.addresses();
-    register(&nodes[0], &address, protocol, "pooled")?;
-    for node in &nodes {
+    register(&nodes[0], &address, protocol, "session")?;
+    for node in &if matches!(protocol, Protocol::Thrift) { cluster.thrift_addresses() } else { nodes } {
         wait_until_ready(node, protocol).await?;
     }
     Ok(echo)

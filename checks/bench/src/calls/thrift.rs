@@ -165,7 +165,7 @@ fn read_head(buffer: &mut BytesMut) -> Result<()> {
 }
 
 /// A client connection to an echo server, or to a proxy in front of it.
-pub(super) struct EchoClient {
+pub(crate) struct EchoClient {
     io: TcpStream,
     messages: MessageDecoder,
     buffer: BytesMut,
@@ -173,7 +173,7 @@ pub(super) struct EchoClient {
 }
 
 /// Connects a client whose calls carry a string of length `bytes`.
-pub(super) async fn connect(address: &str, wire: Wire, bytes: usize) -> Result<EchoClient> {
+pub(crate) async fn connect(address: &str, wire: Wire, bytes: usize) -> Result<EchoClient> {
     let io = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
     io.set_nodelay(true)?;
     let (transport, call) = call(wire, bytes);

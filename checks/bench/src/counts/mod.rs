@@ -19,7 +19,7 @@ use self::baseline::{Baseline, HOW_TO_BLESS};
 use self::callgrind::Callgrind;
 use self::nodes::{CountedNodes, STEP_TIMEOUT};
 use self::publishes::{Layout, WORKLOADS};
-use crate::calls::{self, Protocol};
+use crate::calls::{self, Protocol, Wire};
 use crate::closed_loop::LoadClient;
 use crate::figure::Figure;
 use crate::http1::PostClient;
@@ -44,6 +44,7 @@ const MEASURES: [(&str, &str, Tolerance); 5] = [
 
 const GRPC_CALL: &str = "call, gRPC";
 const HTTP_REQUEST: &str = "call, HTTP/1.1";
+const THRIFT_CALL: &str = "call, Thrift session";
 const CALLS: usize = 100;
 const WARM_UP_CALLS: usize = 20;
 const CALL_BYTES: usize = 100;
@@ -135,12 +136,13 @@ async fn count_publishes(args: &Args, callgrind: &Callgrind) -> Result<Vec<Figur
 /// Counts calls through one node, which is the echo servers' home node.
 async fn count_calls(args: &Args, callgrind: &Callgrind) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
-    if !args.wants(GRPC_CALL) && !args.wants(HTTP_REQUEST) {
+    if ![GRPC_CALL, HTTP_REQUEST, THRIFT_CALL].iter().any(|name| args.wants(name)) {
         return Ok(figures);
     }
     let mut nodes = CountedNodes::start(1, callgrind, args.profiles.as_deref()).await?;
     let _grpc_echo = calls::start_echo_behind(&nodes.cluster, Protocol::Grpc).await?;
     let _http_echo = calls::start_echo_behind(&nodes.cluster, Protocol::Http).await?;
+    let _thrift_echo = calls::start_echo_behind(&nodes.cluster, Protocol::Thrift).await?;
     nodes.slow_down().await?;
     let address = nodes.cluster.addresses().remove(0);
     if args.wants(GRPC_CALL) {
@@ -150,6 +152,10 @@ async fn count_calls(args: &Args, callgrind: &Callgrind) -> Result<Vec<Figure>> 
     if args.wants(HTTP_REQUEST) {
         let client = PostClient::to_echo(&address, CALL_BYTES).await?;
         figures.push(reported(count_requests(&mut nodes, HTTP_REQUEST, client, args.repeats()).await?));
+    }
+    if args.wants(THRIFT_CALL) {
+        let client = calls::thrift_caller(&nodes.cluster.thrift_addresses()[0], Wire::FramedBinary, CALL_BYTES).await?;
+        figures.push(reported(count_requests(&mut nodes, THRIFT_CALL, client, args.repeats()).await?));
     }
     Ok(figures)
 }

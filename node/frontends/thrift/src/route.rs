@@ -114,9 +114,11 @@ impl RoutedCall {
         let hops = number(HOPS).map_err(wrong(HOPS))?.unwrap_or_default();
         let mut request = ThriftRequest::new(service, method, head.protocol, is_oneway);
         request.info = headers.iter().filter(|(name, value)| is_forwarded(name, value)).cloned().collect();
-        request.info.push((HOPS.into(), hops.saturating_add(1).to_string().into()));
+        request
+            .info
+            .push((HOPS.into(), if hops == 0 { "1".into() } else { hops.saturating_add(1).to_string().into() }));
         Ok(RoutedCall {
-            service: format!("{THRIFT}{service}"),
+            service: [THRIFT, service].concat(),
             namespace: namespace.unwrap_or_default().to_owned(),
             method: method.to_owned(),
             deadline: now + timeout,

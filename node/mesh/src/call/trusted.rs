@@ -60,9 +60,7 @@ impl<'a> TrustedHeaders<'a> {
 /// Only letters and digits are compared, because CGI, WSGI and PHP map `weft_principal` and `Weft.Principal` to the same variable
 /// as `weft-principal`.
 pub fn is_trusted_header(name: &[u8]) -> bool {
-    fn letters(name: &[u8]) -> impl Iterator<Item = u8> {
-        name.iter().filter(|byte| byte.is_ascii_alphanumeric()).map(u8::to_ascii_lowercase)
-    }
-    letters(name).next() == Some(b'w')
-        && [PRINCIPAL, SLOT, EPOCH].iter().any(|trusted| letters(name).eq(letters(trusted.as_bytes())))
+    let mut letters = name.iter().filter(|byte| byte.is_ascii_alphanumeric()).map(u8::to_ascii_lowercase);
+    "weft".bytes().all(|expected| letters.next() == Some(expected))
+        && [PRINCIPAL, SLOT, EPOCH].iter().any(|trusted| letters.clone().eq(trusted["weft-".len()..].bytes()))
 }

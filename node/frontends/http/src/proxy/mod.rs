@@ -62,10 +62,16 @@ impl Proxy {
     }
 
     /// Finds the service that a request is for. Returns `None` if it is for the node itself.
-    async fn find(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Option<HttpRoute>, Error> {
-        let found = route::find(&self.calls.view(), method, uri, headers);
-        let newest = || Box::pin(self.calls.find_newest(|view| route::find(view, method, uri, headers)));
-        match (found, text(headers, &DESTINATION)) {
+    async fn find(
+        &self,
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
+        destination: &str,
+    ) -> Result<Option<HttpRoute>, Error> {
+        let found = route::find(&self.calls.view(), method, uri, headers, destination);
+        let newest = || Box::pin(self.calls.find_newest(|view| route::find(view, method, uri, headers, destination)));
+        match (found, destination) {
             // CONNECT tunnels are not supported.
             _ if method == Method::CONNECT => Ok(None),
             // Visitors must not cause requests to the registry's leader.
@@ -197,8 +203,9 @@ impl HttpRouter {
         let router = self.0.clone();
         weft_mesh::pin_in_place(|| async move {
             let (proxy, routes) = &*router;
-            let is_public = text(request.headers(), &DESTINATION) == PUBLIC_ROUTES;
-            let result = match proxy.find(request.method(), request.uri(), request.headers()).await {
+            let destination = text(request.headers(), &DESTINATION);
+            let is_public = destination == PUBLIC_ROUTES;
+            let result = match proxy.find(request.method(), request.uri(), request.headers(), destination).await {
                 Ok(Some(found)) => proxy.forward(found, request, &forwarding).await,
                 Ok(None) if request.method() == Method::CONNECT && request.uri().path().is_empty() => {
                     let message = "nodes do not proxy CONNECT: serve the port as a TCP service";
@@ -218,7 +225,7 @@ impl HttpRouter {
     /// Returns whether a request is for a user's service.
     pub fn matches(&self, uri: &Uri, headers: &HeaderMap) -> bool {
         let (proxy, _) = &*self.0;
-        route::find(&proxy.calls.view(), &Method::GET, uri, headers).is_some()
+        route::find(&proxy.calls.view(), &Method::GET, uri, headers, text(headers, &DESTINATION)).is_some()
     }
 }
 

@@ -28,13 +28,19 @@ pub(super) struct HttpRoute {
     pub(super) is_implicit: bool,
 }
 
-/// Returns the service that has the request's destination or host as an alias, or else a route for it.
-pub(super) fn find(view: &ClusterView, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<HttpRoute> {
+/// Returns the service that has `destination`, the request's [`DESTINATION`], or its host as an alias, or else a route for it.
+pub(super) fn find(
+    view: &ClusterView,
+    method: &Method,
+    uri: &Uri,
+    headers: &HeaderMap,
+    destination: &str,
+) -> Option<HttpRoute> {
     let registry = &view.registry;
     let namespace = text(headers, &NAMESPACE);
     let host = uri.authority().map_or_else(|| text(headers, &HOST), |authority| authority.as_str());
     let is_http = |service: &&Service| service.record().name.starts_with(names::HTTP);
-    let service = match text(headers, &DESTINATION) {
+    let service = match destination {
         "" => {
             let aliased = registry.service_at(namespace, host).filter(is_http);
             aliased.or_else(|| route::http_service(registry, namespace, host, uri.path()))?

@@ -64,7 +64,7 @@ pub struct ThriftRequest {
 impl ThriftRequest {
     /// Creates the header for a method and a service, named as in the IDL.
     pub fn new(service: &str, method: &str, protocol: Protocol, is_oneway: bool) -> ThriftRequest {
-        ThriftRequest { path: format!("{service}/{method}"), protocol, is_oneway, info: Vec::new(), client: None }
+        ThriftRequest { path: [service, "/", method].concat(), protocol, is_oneway, info: Vec::new(), client: None }
     }
 
     /// Adds the trace context, if there is one.
