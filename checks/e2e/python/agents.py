@@ -278,6 +278,8 @@ def unusual_http_clients_work(_: Shop) -> None:
     assert page(headers={"connection": "Upgrade, HTTP2-Settings", "upgrade": "h2c", "http2-settings": ""})["text"] == SECRET
     with ThreadPoolExecutor() as pool:
         assert [len(it["text"]) for it in pool.map(lambda size: page(body="x" * size), [20 << 20] * 2)] == [20 << 20] * 2
+    # The server responds and closes its socket without reading the body.
+    assert {post(HTTPConnection(VIRTUAL, 8080, timeout=60), "/early", body="x" * 500_000)[0].status for _ in range(30)} == {413}
 
 
 def sessions_stay_when_an_instance_joins(shop: Shop) -> None:

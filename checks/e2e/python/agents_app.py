@@ -29,6 +29,10 @@ class Page(BaseHTTPRequestHandler):
         self.close_connection = True
 
     def do_POST(self):
+        if self.path == "/early":
+            self.wfile.write(b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 0\r\n\r\n")
+            self.close_connection = True
+            return
         text = self.rfile.read(int(self.headers.get("content-length", 0))).decode()
         time.sleep(0.3 if self.path == "/slow" else 0)
         body = json.dumps({"instance": NAME, "text": text, **dict(self.headers)}).encode()

@@ -57,6 +57,15 @@ impl AsyncRead for InstanceIo {
     }
 }
 
+/// A server can respond and close its socket without reading the body. The read that follows has the outcome.
+fn ignore_closure<T>(error: io::Error, success: T) -> io::Result<T> {
+    if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) {
+        Ok(success)
+    } else {
+        Err(error)
+    }
+}
+
 impl AsyncWrite for InstanceIo {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
@@ -78,7 +87,9 @@ impl AsyncWrite for InstanceIo {
         }
         if state.skipped_bytes == 0 {
             drop(state);
-            return Pin::new(wire).poll_write_vectored(cx, parts);
+            return Pin::new(wire).poll_write_vectored(cx, parts).map(|written| {
+                written.or_else(|error| ignore_closure(error, parts.iter().map(|part| part.len()).sum()))
+            });
         }
         let skipped = state.skipped_bytes.min(parts.iter().map(|part| part.len()).sum());
         state.skipped_bytes -= skipped;
@@ -92,7 +103,8 @@ impl AsyncWrite for InstanceIo {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // hyper flushes the socket only when its own buffer is empty.
         self.rewriter.0.lock().has_unflushed_writes = false;
-        Pin::new(&mut self.wire).poll_flush(cx)
+        // TLS still has the data of a failed write.
+        Pin::new(&mut self.wire).poll_flush(cx).map(|flushed| flushed.or_else(|error| ignore_closure(error, ())))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
