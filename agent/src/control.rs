@@ -36,6 +36,8 @@ const IDLE_PING_SECONDS: u32 = 5;
 const SILENT_SECONDS_MAX: u32 = 2;
 /// How often an agent whose node has no majority looks for another.
 const MAJORITY_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest wait for another node by a connection that could do without one.
+const NEXT_NODE_WAIT: Duration = Duration::from_secs(5);
 /// A request is repeated on this many control connections.
 const ATTEMPTS_MAX: usize = 3;
 /// Above twice the number of connections that an agent can have. A full queue ends the control connection.
@@ -53,10 +55,14 @@ pub(crate) struct ControlConnection {
     /// The token of the last attempt to connect. Each attempt notifies it.
     attempted: watch::Sender<String>,
     attempt_wanted: Notify,
+    /// Whether the last attempt has failed.
+    has_failed: AtomicBool,
     /// Whether a node that works has declined the last attempt. Tunnels may be possible then.
     is_declined: AtomicBool,
     /// The addresses that may lead into the mesh, once a node has listed them.
     pub(crate) captured: watch::Sender<Option<Captured>>,
+    /// The addresses of the name aliases and of Weft's own ports, once this host has resolved them.
+    pub(crate) resolved: watch::Sender<Option<BTreeSet<SocketAddr>>>,
 }
 
 #[derive(Clone, Default)]
@@ -68,8 +74,8 @@ pub(crate) struct Captured {
 }
 
 impl Captured {
-    pub(crate) fn to_change(&self) -> CapturedChange {
-        let added = self.addresses.iter().map(SocketAddr::to_string).collect();
+    pub(crate) fn to_change(&self, further: &BTreeSet<SocketAddr>) -> CapturedChange {
+        let added = self.addresses.union(further).map(SocketAddr::to_string).collect();
         CapturedChange { added, description_hash: self.description_hash, ..CapturedChange::default() }
     }
 }
@@ -84,6 +90,8 @@ pub(crate) struct TableUse {
 struct ControlState {
     session: Option<Arc<Session>>,
     entries: BTreeMap<u64, Entry>,
+    /// For each service, a connection that has ended before a node could count it. Suggested roles must not lack the service.
+    uncounted: BTreeMap<(String, String), Supervise>,
 }
 
 /// One control connection.
@@ -149,7 +157,11 @@ impl Supervised {
 impl Drop for Supervised {
     fn drop(&mut self) {
         let mut state = self.control.state.lock();
-        state.entries.remove(&self.id);
+        let uncounted = state.entries.remove(&self.id).and_then(|entry| entry.request).filter(|request| request.is_new);
+        if let Some(request) = uncounted {
+            let AgentInstance { namespace, service, .. } = request.instance.clone().unwrap_or_default();
+            state.uncounted.insert((namespace, service), request);
+        }
         if let Some(session) = &state.session {
             session.send(self.id, agent_message::Kind::Close(true));
         }
@@ -166,8 +178,10 @@ impl ControlConnection {
             last_id: AtomicU64::new(0),
             attempted: watch::Sender::default(),
             attempt_wanted: Notify::new(),
+            has_failed: AtomicBool::new(false),
             is_declined: AtomicBool::new(false),
             captured: watch::Sender::new(None),
+            resolved: watch::Sender::new(None),
         }
     }
 
@@ -190,13 +204,20 @@ impl ControlConnection {
         self.use_table().map_or(NodeLink::Current, |used| used.link)
     }
 
+    /// Waits while the agent changes nodes, but not once it has found none.
+    pub(crate) async fn await_next_node(&self) {
+        if !self.has_failed.load(Ordering::Relaxed) {
+            let _ = timeout(NEXT_NODE_WAIT, self.session()).await;
+        }
+    }
+
     /// Has a node count and supervise a connection that the tables have admitted, without waiting for it.
     pub(crate) fn report(self: &Arc<Self>, instance: AgentInstance, used: &TableUse) -> Supervised {
         let request = Supervise { instance: Some(instance), is_new: true, ..Supervise::default() };
         let session = used.session.clone().or_else(|| self.state.lock().session.clone());
         let supervised = self.insert(Some(request), session.map(|session| session.credential.clone()));
 
-        let ControlState { session, entries } = &mut *self.state.lock();
+        let ControlState { session, entries, .. } = &mut *self.state.lock();
         let open = session.as_ref().filter(|session| !session.closed.is_cancelled());
         if let Some((session, entry)) = open.zip(entries.get_mut(&supervised.id))
             && entry.request.as_ref().is_some_and(|request| request.is_new)
@@ -293,7 +314,7 @@ impl ControlConnection {
     }
 
     fn record_grant(&self, id: u64, instance: Option<AgentInstance>, granted_by: &Arc<Session>) {
-        let ControlState { session, entries } = &mut *self.state.lock();
+        let ControlState { session, entries, .. } = &mut *self.state.lock();
         let Some(entry) = entries.get_mut(&id) else { return };
         entry.request = Some(Supervise { instance, ..Supervise::default() });
         if let Some(session) = session.as_ref().filter(|session| !Arc::ptr_eq(session, granted_by)) {
@@ -335,6 +356,7 @@ impl ControlConnection {
             };
             let is_declined = matches!(opened, Err(TunnelError::UnknownDestination(_) | TunnelError::Rejected(_)));
             self.is_declined.store(is_declined, Ordering::Relaxed);
+            self.has_failed.store(opened.is_err(), Ordering::Relaxed);
             let next_attempt = async {
                 match opened {
                     Ok((address, io, TunnelResponse { identity, has_table, .. })) => {
@@ -428,6 +450,11 @@ impl ControlConnection {
         }
         for (id, entry) in &mut state.entries {
             session.take_over(*id, entry, false);
+        }
+        for request in std::mem::take(&mut state.uncounted).into_values() {
+            let id = self.next_id();
+            session.send(id, agent_message::Kind::Supervise(request));
+            session.send(id, agent_message::Kind::Close(true));
         }
         tasks.spawn("control connection", self.clone().serve(session.clone(), address, io, queue));
         session

@@ -2,6 +2,9 @@
 //!
 //! An agent acknowledges all data, so its workload's own timeouts see nothing, and TCP retransmits for 16 minutes. Heartbeats have
 //! their own connection, because a slow reader would block them behind the data.
+//!
+//! A connection on which the server has sent nothing is left to TCP. Its client awaits no response, and would not learn which data a
+//! reset has discarded.
 
 use std::future::{pending, poll_fn};
 use std::io;
@@ -18,8 +21,12 @@ use weft_host::{Subtask, Tasks};
 
 /// The interval between heartbeats, and the age of a connection at the first.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
-/// The keepalive of the connections that carry data. Its probes find a host that has restarted between two heartbeats.
-pub(crate) const KEEPALIVE_SILENCE: Duration = Duration::from_secs(40);
+/// The idle time before TCP's keepalive probes. They find a host that has restarted between two heartbeats.
+pub(crate) const KEEPALIVE_IDLE: Duration = Duration::from_secs(20);
+/// The silence after which TCP ends an idle connection with a node.
+pub(crate) const NODE_SILENCE_MAX: Duration = Duration::from_secs(40);
+/// The same with another agent. Linux retransmits for about as long.
+pub(crate) const AGENT_SILENCE_MAX: Duration = Duration::from_secs(900);
 /// Seconds are counted and not measured, so that a pause of this process does not look like silence.
 const SILENT_SECONDS_MAX: u32 = 20;
 
@@ -71,17 +78,17 @@ impl HostWatch {
         !self.lost.is_cancelled()
     }
 
-    /// Runs `relay` until it ends or `revoked` resolves. Sets `is_lost`, which the relay's [`PeerIo`] reads.
+    /// Runs `relay` until it ends or `revoked` resolves. The relay's [`PeerIo`] shares `peer`.
     pub(crate) async fn supervise(
         &self,
-        is_lost: &AtomicBool,
+        peer: &PeerState,
         revoked: impl Future<Output = ()>,
         relay: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
         let mut supervision = pin!(async {
             let lost = async {
                 self.lost.cancelled().await;
-                is_lost.store(true, Ordering::Relaxed);
+                peer.is_lost.store(peer.has_server_sent.load(Ordering::Relaxed), Ordering::Relaxed);
                 pending().await
             };
             tokio::select! {
@@ -102,15 +109,30 @@ impl HostWatch {
     }
 }
 
+/// What one connection knows of its other end.
+#[derive(Default)]
+pub(crate) struct PeerState {
+    /// Whether the other end is the client.
+    is_client: bool,
+    has_server_sent: AtomicBool,
+    is_lost: AtomicBool,
+}
+
+impl PeerState {
+    pub(crate) fn of_client() -> PeerState {
+        PeerState { is_client: true, ..PeerState::default() }
+    }
+}
+
 /// The connection to another agent. After the loss of its host it fails instead of waiting, but delivers the data that has arrived.
 pub(crate) struct PeerIo<'a, T> {
     pub(crate) io: T,
-    pub(crate) is_lost: &'a AtomicBool,
+    pub(crate) peer: &'a PeerState,
 }
 
 impl<T> PeerIo<'_, T> {
     fn unless_lost<R>(&self, poll: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
-        if poll.is_pending() && self.is_lost.load(Ordering::Relaxed) {
+        if poll.is_pending() && self.peer.is_lost.load(Ordering::Relaxed) {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the other agent's host is lost")));
         }
         poll
@@ -120,12 +142,18 @@ impl<T> PeerIo<'_, T> {
 impl<T: AsyncRead + Unpin> AsyncRead for PeerIo<'_, T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let poll = Pin::new(&mut self.io).poll_read(cx, buffer);
+        if poll.is_ready() && !self.peer.is_client {
+            self.peer.has_server_sent.store(true, Ordering::Relaxed);
+        }
         self.unless_lost(poll)
     }
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for PeerIo<'_, T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if self.peer.is_client {
+            self.peer.has_server_sent.store(true, Ordering::Relaxed);
+        }
         let poll = Pin::new(&mut self.io).poll_write(cx, bytes);
         self.unless_lost(poll)
     }

@@ -39,7 +39,7 @@ use weft_sdk::{Client, HealthCheck, Registration, Tls};
 pub use capture::{CaptureRules, RulesState, RulesUpdate, UpdateError};
 pub use inbound::{FLIPPED_PORT_BIT, ListListeners, SourceRules};
 pub use outbound::Destination;
-pub use pod::{Pod, StrictPorts};
+pub use pod::{Pod, ReadinessCheck, StrictPorts};
 pub use socket_table::{SocketPair, listening_addresses};
 pub use state::{StateStore, saved_addresses};
 pub use weft_tunnel::OWN_API;

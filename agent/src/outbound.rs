@@ -3,17 +3,29 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, BufReader};
+use futures::FutureExt;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::time::{Instant, sleep};
+use weft_common::Backoff;
 use weft_host::{Connection, ConnectionPermit, Io};
 use weft_tunnel::TunnelRequest;
 
 use crate::capture::CaptureRouter;
+use crate::heartbeats::PeerState;
 use crate::inbound::ServerStarts;
 use crate::nodes::TunnelError;
 use crate::services::{MeshConnection, ServiceDialer};
 use crate::socket::PlainSocket;
+
+/// A failure that takes this long means that a host is silent. Without an agent, `connect` would still be waiting.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
+/// How long Linux keeps trying to connect.
+const DELIVERY_TIME_MAX: Duration = Duration::from_secs(127);
+const DELIVERY_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(8));
+/// The most data of a closed connection that waits for its server.
+const UNDELIVERED_BYTES_MAX: u64 = 64 << 10;
 
 /// Where the connections of a listener go.
 #[derive(Clone, Debug)]
@@ -48,13 +60,14 @@ impl Upstream {
         let mut socket = PlainSocket::new(io);
         // The buffer serves only to look at the first byte. Larger reads bypass it.
         let mut workload = BufReader::with_capacity(1, &mut socket.io);
+        let began = Instant::now();
         let ended = match Box::pin(self.open(&mut workload, remote)).await {
             Ok(Some(MeshConnection::Direct(connection))) => connection.relay(workload).await,
             Ok(Some(MeshConnection::Tunnel(tunnel))) => {
                 // The other protocols detect truncation themselves, and a reset could discard their last complete response.
                 weft_host::set_reset_on_close(&***workload.get_ref(), tunnel.is_tcp_service);
                 weft_host::limit_unsent(&***workload.get_ref());
-                tunnel.relay(workload, &AtomicBool::new(false)).await
+                tunnel.relay(workload, &PeerState::default()).await
             }
             Ok(None) => {
                 if let Some(address) = in_mesh {
@@ -62,9 +75,12 @@ impl Upstream {
                 }
                 self.relay_directly(workload, remote).await
             }
-            Err(error) => {
-                return tracing::warn!(destination, %error, "cannot open a tunnel; closing the workload's connection");
-            }
+            Err(error) => match Box::pin(self.deliver_later(workload, remote, began, error)).await {
+                Ok(ended) => ended,
+                Err(error) => {
+                    return tracing::warn!(destination, %error, "cannot open a tunnel; closing the workload's connection");
+                }
+            },
         };
         match ended {
             Ok(()) => socket.close(),
@@ -72,10 +88,41 @@ impl Upstream {
         }
     }
 
+    /// Keeps trying for a workload that has written its data and closed the connection, because no error would reach it.
+    async fn deliver_later(
+        &self,
+        mut workload: WorkloadStream<'_>,
+        remote: SocketAddr,
+        began: Instant,
+        mut error: TunnelError,
+    ) -> Result<io::Result<()>, TunnelError> {
+        let mut data = Vec::new();
+        let read = (&mut workload).take(UNDELIVERED_BYTES_MAX + 1).read_to_end(&mut data).now_or_never();
+        let has_finished = matches!(read, Some(Ok(bytes)) if (1..=UNDELIVERED_BYTES_MAX).contains(&(bytes as u64)));
+        if !has_finished || began.elapsed() < SILENCE_MIN {
+            return Err(error);
+        }
+        let mut failures = 0;
+        while !error.is_rejection() && began.elapsed() < DELIVERY_TIME_MAX {
+            sleep(DELIVERY_BACKOFF.pause(failures, 1.0)).await;
+            failures += 1;
+            let replayed = tokio::io::join(&data[..], &mut workload);
+            match self.open(&mut &data[..], remote).await {
+                Ok(Some(MeshConnection::Direct(connection))) => return Ok(connection.relay(replayed).await),
+                Ok(Some(MeshConnection::Tunnel(tunnel))) => {
+                    return Ok(tunnel.relay(replayed, &PeerState::default()).await);
+                }
+                Ok(None) => break,
+                Err(next) => error = next,
+            }
+        }
+        Err(error)
+    }
+
     /// Opens a connection through the mesh, or returns `None` if the workload's connection leaves it.
     async fn open(
         &self,
-        workload: &mut WorkloadStream<'_>,
+        workload: &mut (impl AsyncBufRead + Unpin),
         remote: SocketAddr,
     ) -> Result<Option<MeshConnection>, TunnelError> {
         self.starts.await_known().await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use weft_common::pod_status::PodStatus;
-use weft_host::Listener;
+use weft_host::{BoxFuture, Listener};
 use weft_tunnel::messages::PodAgent;
 
 use crate::control::{AnnounceError, ControlConnection};
@@ -18,6 +18,9 @@ use crate::inbound::InboundRelay;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Repeating an announcement costs a node one lookup. It restores one that the registry has lost.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Runs a pod's readiness probes, and returns whether they pass.
+pub type ReadinessCheck = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// The Kubernetes pod that an agent serves.
 pub struct Pod {
@@ -29,6 +32,8 @@ pub struct Pod {
     pub strict: Option<StrictPorts>,
     /// The ports on which the application listens.
     pub listening_ports: watch::Receiver<BTreeSet<u16>>,
+    /// Without it, a pod that was not ready stays so until a node responds.
+    pub readiness: Option<ReadinessCheck>,
     /// Set by the agent.
     pub status: watch::Sender<PodStatus>,
 }

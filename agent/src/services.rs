@@ -68,7 +68,12 @@ impl ServiceDialer {
     }
 
     async fn open_on_any_path(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
-        let Some((mut route, used)) = self.route(request) else { return self.ask_node(request).await };
+        let mut found = self.route(request);
+        if found.as_ref().is_some_and(|(route, _)| route.prefers_node) {
+            Box::pin(self.control.await_next_node()).await;
+            found = self.route(request);
+        }
+        let Some((mut route, used)) = found else { return self.ask_node(request).await };
         let admitted = match self.try_targets(request, &mut route, used.link, false).await {
             Some(admitted) => admitted,
             None => match Box::pin(self.ask_node(request)).await {
@@ -108,6 +113,7 @@ impl ServiceDialer {
                 instance: Some(target.instance.clone()),
                 dialled_ip: target.dialled_ip.map(|ip| ip.to_string()).unwrap_or_default(),
                 is_probe,
+                is_dialled: route.is_dialled(),
             };
             match self.direct.connect_identified(&target, hello, route.service().is_none()).await {
                 Ok(stream) => return Some((target, stream)),

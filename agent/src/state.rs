@@ -94,10 +94,13 @@ impl StateKeeper {
     pub(crate) async fn keep(self, control: Arc<ControlConnection>) {
         let mut tables = control.table.subscribe();
         let mut captured = control.captured.subscribe();
+        let mut resolved = control.resolved.subscribe();
         let mut descriptions = control.nodes.description.subscribe();
         let mut has_failed = false;
         loop {
             let key = &control.nodes.key;
+            // A boot's rules need them before names can be resolved.
+            let of_names = resolved.borrow_and_update().clone().unwrap_or_default();
             let state = AgentState {
                 ca_pem: key.ca_pem.clone(),
                 certificate_pem: key.certificate.cert_pem.clone(),
@@ -105,7 +108,7 @@ impl StateKeeper {
                 owner: self.owner.clone(),
                 agent_id: key.agent_id.clone().into(),
                 description: descriptions.borrow_and_update().clone(),
-                captured: captured.borrow_and_update().as_ref().map(Captured::to_change),
+                captured: captured.borrow_and_update().as_ref().map(|captured| captured.to_change(&of_names)),
                 table: Some(tables.borrow_and_update().to_change()),
             };
             let store = self.store.clone();
@@ -120,26 +123,24 @@ impl StateKeeper {
                 biased;
                 Ok(()) = tables.changed() => {}
                 Ok(()) = captured.changed() => {}
+                Ok(()) = resolved.changed() => {}
                 Ok(()) = descriptions.changed() => {}
             }
         }
     }
 }
 
-/// Returns the mesh's addresses in a store, or `None` if its agent has never had them.
+/// Returns the mesh's addresses in a store, or `None` if no agent has used it.
 ///
 /// # Errors
-/// The state cannot be read.
+/// The state cannot be read, or its agent has not reached a node.
 pub fn saved_addresses(store: &dyn StateStore) -> io::Result<Option<Vec<SocketAddr>>> {
-    let AgentState { captured, description, .. } = AgentState::decode(&*store.load()?)?;
-    let Some(captured) = captured else { return Ok(None) };
-    let mut addresses = Vec::from_iter(captured.added.iter().filter_map(|address| address.parse().ok()));
-    let cluster = description.unwrap_or_default();
-    for node in cluster.zones.keys().filter_map(|address| address.parse::<SocketAddr>().ok()) {
-        let ports = cluster.own_ports.keys().filter_map(|port| u16::try_from(*port).ok());
-        addresses.extend(ports.map(|port| SocketAddr::new(node.ip(), port)));
+    let bytes = store.load()?;
+    if bytes.is_empty() {
+        return Ok(None);
     }
-    Ok(Some(addresses))
+    let captured = AgentState::decode(&*bytes)?.captured.ok_or(io::Error::other("it has not reached a node"))?;
+    Ok(Some(captured.added.iter().filter_map(|address| address.parse().ok()).collect()))
 }
 
 /// Gives an agent that has not contacted a node yet the knowledge of its predecessor.

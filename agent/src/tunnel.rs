@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
@@ -10,7 +9,7 @@ use weft_host::Io;
 use weft_sdk::ErrorCode;
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
-use crate::heartbeats::PeerIo;
+use crate::heartbeats::{PeerIo, PeerState};
 use crate::liveness::NodeActivity;
 
 pub(crate) struct Tunnel {
@@ -23,8 +22,8 @@ pub(crate) struct Tunnel {
 
 impl Tunnel {
     /// Relays the workload's connection until it ends, or the node or the host at the far end is lost.
-    pub(crate) async fn relay(self, workload: impl AsyncRead + AsyncWrite, is_lost: &AtomicBool) -> io::Result<()> {
-        let node = PeerIo { io: self.node.track(self.io), is_lost };
+    pub(crate) async fn relay(self, workload: impl AsyncRead + AsyncWrite, peer: &PeerState) -> io::Result<()> {
+        let node = PeerIo { io: self.node.track(self.io), peer };
         tokio::select! {
             biased;
             ended = weft_tunnel::relay_to_node(workload, node, self.updates) => ended,
@@ -81,6 +80,11 @@ impl TunnelError {
                 | TunnelError::Rejected(_)
                 | TunnelError::ServiceDown { has_instance: false, .. }
         )
+    }
+
+    /// Returns whether it concerns the caller or its destination's name, and not an outage.
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self, TunnelError::UnknownDestination(_) | TunnelError::Rejected(_) | TunnelError::Unauthenticated(_))
     }
 
     /// Returns whether the destination is a TCP service that has failed.

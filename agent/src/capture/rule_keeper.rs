@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use weft_cluster_agent::NodeLink;
 use weft_host::Tasks;
@@ -37,8 +37,6 @@ pub(crate) struct RuleKeeper {
     mesh_addresses: Arc<MeshAddresses>,
     tasks: Tasks,
     redirection: Mutex<Redirection>,
-    /// The addresses of the name aliases and of Weft's own ports, once they are known.
-    resolved: watch::Sender<Option<BTreeSet<SocketAddr>>>,
     lookup_wanted: Notify,
     /// The refused addresses, each with the request that reaches it.
     refused: Mutex<BTreeMap<SocketAddr, TunnelRequest>>,
@@ -74,7 +72,6 @@ impl RuleKeeper {
             mesh_addresses,
             tasks: tasks.clone(),
             redirection: Mutex::default(),
-            resolved: watch::Sender::new(None),
             lookup_wanted: Notify::new(),
             refused: Mutex::default(),
             counting: Arc::new(Semaphore::new(COUNTED_PER_SECOND)),
@@ -93,14 +90,14 @@ impl RuleKeeper {
     pub(super) async fn load_now(&self) {
         if self.state() == RulesState::Unloaded && self.services.control.is_open() {
             self.lookup_wanted.notify_one();
-            let mut resolved = self.resolved.subscribe();
+            let mut resolved = self.services.control.resolved.subscribe();
             let _ = timeout(CHECK_INTERVAL, async { resolved.wait_for(Option::is_some).await.is_ok() }).await;
             self.update();
         }
     }
 
     fn update(&self) {
-        let resolved = self.resolved.borrow();
+        let resolved = self.services.control.resolved.borrow();
         let captured = self.services.control.captured.borrow();
         let (Some(resolved), Some(captured)) = (&*resolved, &*captured) else { return };
         let is_remote = |address: &&SocketAddr| !address.ip().is_loopback() && !address.ip().is_unspecified();
@@ -144,7 +141,7 @@ impl RuleKeeper {
         loop {
             let hash = hash_of(&captured.borrow());
             if self.state() == RulesState::Fixed {
-                if self.resolved.send_replace(None).is_some() {
+                if control.resolved.send_if_modified(|resolved| resolved.take().is_some()) {
                     tracing::error!("the packet rules are gone, so connections bypass the mesh; install them again");
                 }
             } else {
@@ -154,7 +151,8 @@ impl RuleKeeper {
                     ttl = Duration::ZERO;
                 }
                 if described.is_some() {
-                    self.resolved.send_replace(Some(self.resolve(ttl).await));
+                    let resolved = self.resolve(ttl).await;
+                    control.resolved.send_if_modified(|last| last.replace(resolved) != *last);
                     self.update();
                 }
             }

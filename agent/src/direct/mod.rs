@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -19,7 +18,7 @@ use weft_tunnel::messages::{AgentInstance, DirectRoute, IdentifiedRequest, peer_
 
 use crate::bypasses::MeshAddresses;
 use crate::control::Supervised;
-use crate::heartbeats::{HostWatch, PeerIo};
+use crate::heartbeats::{HostWatch, PeerIo, PeerState};
 use crate::nodes::NodeDialer;
 use server::{PeerStream, ServerAgent};
 
@@ -141,18 +140,18 @@ impl DirectDialer {
 impl DirectConnection {
     /// Relays the workload's connection until both directions have ended.
     pub(crate) async fn relay(mut self, workload: impl AsyncRead + AsyncWrite) -> io::Result<()> {
-        let is_lost = &AtomicBool::new(false);
+        let peer = &PeerState::default();
         let revoked = async {
             self.supervised.revoked().await;
         };
         let AdmittedStream { stream, host, _open } = self.admitted;
         match stream {
             PeerStream::Direct(io, _in_mesh) => {
-                host.supervise(is_lost, revoked, weft_tunnel::relay(workload, PeerIo { io, is_lost })).await
+                host.supervise(peer, revoked, weft_tunnel::relay(workload, PeerIo { io, peer })).await
             }
             PeerStream::Relayed(tunnel) => {
-                let relay = Box::pin(tunnel.relay(workload, is_lost));
-                host.supervise(is_lost, revoked, relay).await
+                let relay = Box::pin(tunnel.relay(workload, peer));
+                host.supervise(peer, revoked, relay).await
             }
         }
     }

@@ -223,7 +223,7 @@ impl ServerAgent {
 
     /// Verifies the agent with `granted_tls`, or else by its fingerprint.
     async fn secure(&self, connection: Connection, granted_tls: Option<&Arc<ClientConfig>>) -> io::Result<Box<dyn Io>> {
-        weft_host::set_keepalive(&*connection.io, heartbeats::KEEPALIVE_SILENCE);
+        weft_host::set_keepalive(&*connection.io, heartbeats::KEEPALIVE_IDLE, heartbeats::AGENT_SILENCE_MAX);
         let connector = TlsConnector::from(granted_tls.unwrap_or(&self.identified_tls).clone());
         let io = connector.connect(self.tls_name.clone(), socket::for_tls(connection.io)).await?;
         if granted_tls.is_none() && peer_fingerprint(io.get_ref().1).is_none_or(|it| self.fingerprint != it) {
@@ -247,7 +247,11 @@ impl ServerAgent {
                 () = silence.exceeded() => {}
             }
             let AgentInstance { service, address, .. } = &server.instance;
-            tracing::warn!(service, address, "an instance's host is lost; closing the connections to it");
+            tracing::warn!(
+                service,
+                address,
+                "an instance's host is lost; closing the connections on which it has sent data"
+            );
         };
         let host = self.hosts.get_or_insert(path, HostWatch::is_alive, || HostWatch::start(&self.context.tasks, watch));
         host.silence.end();

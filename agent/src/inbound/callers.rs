@@ -103,7 +103,7 @@ impl Callers {
             if released.is_cancelled() {
                 return pending().await;
             }
-            tracing::warn!(address, "a caller's host is lost; closing its connections");
+            tracing::warn!(address, "a caller's host is lost; closing the connections on which it has received data");
         };
         let key = (request.caller_id.to_vec(), peer.is_relayed);
         let host = self.hosts.get_or_insert(key, HostWatch::is_alive, || HostWatch::start(&self.tasks.all, watch));

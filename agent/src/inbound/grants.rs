@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,7 +23,7 @@ use super::{CallerDialer, PeerTls, SourceRules, proxy_protocol};
 use crate::AgentTasks;
 use crate::bypasses::MeshAddress;
 use crate::control::ControlConnection;
-use crate::heartbeats::PeerIo;
+use crate::heartbeats::{PeerIo, PeerState};
 use crate::socket::PlainSocket;
 
 /// The most granted connections.
@@ -243,10 +242,10 @@ impl Grants {
     ) -> io::Result<()> {
         let host = permission.as_ref().map(|_| self.callers.watch_host(request, &peer));
         let identity = request.caller.clone().unwrap_or_default();
-        let is_lost = &AtomicBool::new(false);
-        let relay = relay(peer, server, port, &identity, is_lost);
+        let client = &PeerState::of_client();
+        let relay = relay(peer, server, port, &identity, client);
         match permission.zip(host) {
-            Some((permission, host)) => host.supervise(is_lost, permission.revoked.cancelled(), relay).await,
+            Some((permission, host)) => host.supervise(client, permission.revoked.cancelled(), relay).await,
             None => relay.await,
         }
     }
@@ -302,7 +301,7 @@ async fn relay(
     server: Connection,
     port: &WorkloadPort,
     identity: &CallerIdentity,
-    is_lost: &AtomicBool,
+    client: &PeerState,
 ) -> io::Result<()> {
     let mut workload = PlainSocket::new(server.io);
     if port.has_proxy_protocol {
@@ -310,7 +309,7 @@ async fn relay(
         let header = proxy_protocol::header(seen_by_node.unwrap_or(peer.remote), server.remote, &identity.principal);
         workload.io.write_all(&header).await?;
     }
-    weft_tunnel::relay(PeerIo { io: peer.io, is_lost }, &mut workload.io).await?;
+    weft_tunnel::relay(PeerIo { io: peer.io, peer: client }, &mut workload.io).await?;
     workload.close();
     Ok(())
 }

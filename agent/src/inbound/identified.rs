@@ -9,7 +9,7 @@ use prost::Message;
 use rustls::RootCertStore;
 use rustls::pki_types::UnixTime;
 use weft_cluster_agent::{Refusal, Visitor};
-use weft_tls::self_issued::peer_fingerprint;
+use weft_tls::self_issued::{Fingerprint, peer_fingerprint};
 use weft_tls::{HostClock, Signature};
 use weft_tunnel::messages::{AgentInstance, GrantRequest, IdentifiedRequest, IssuedIdentity, SignedIdentity};
 use weft_tunnel::{agent_tls_name, pod_tls_name};
@@ -55,7 +55,7 @@ impl Signatures {
 impl InboundRelay {
     pub(super) async fn serve_identified(&self, mut peer: Peer, request: IdentifiedRequest) -> io::Result<()> {
         let is_probe = request.is_probe;
-        match self.admit(&peer, request) {
+        match Box::pin(self.admit(peer_fingerprint(peer.io.get_ref().1), request)).await {
             Ok((grant, port)) => {
                 let serving = self.grants.serve_admitted(grant, port, peer, is_probe);
                 self.tasks.connections.track_future(serving).await
@@ -65,18 +65,26 @@ impl InboundRelay {
     }
 
     /// Returns the grant that a node would have sent.
-    fn admit(&self, peer: &Peer, request: IdentifiedRequest) -> Result<(GrantRequest, Arc<WorkloadPort>), Refusal> {
+    async fn admit(
+        &self,
+        fingerprint: Option<Fingerprint>,
+        request: IdentifiedRequest,
+    ) -> Result<(GrantRequest, Arc<WorkloadPort>), Refusal> {
         let signed = request.identity.unwrap_or_default();
         let signatures = self.for_nodes.borrow().as_ref().map(|configs| configs.signatures.clone());
         let now = UnixTime::since_unix_epoch(HostClock(self.host.clone()).since_epoch());
         let signer = signatures.and_then(|signatures| signatures.signer(&signed, now)).ok_or(Refusal::Identity)?;
         let identity = IssuedIdentity::decode(signed.identity).or(Err(Refusal::Identity))?;
-        let fingerprint = peer_fingerprint(peer.io.get_ref().1).ok_or(Refusal::Identity)?;
+        let fingerprint = fingerprint.ok_or(Refusal::Identity)?;
 
         let instance = request.instance.unwrap_or_default();
-        let visitor = Visitor { identity: &identity, signer: &signer, fingerprint: &fingerprint };
+        let visitor =
+            Visitor { identity: &identity, signer: &signer, fingerprint: &fingerprint, is_dialled: request.is_dialled };
         let link = self.control.link();
         let rule = self.control.table.borrow().admit(&visitor, &instance, self.host.wall(), link)?;
+        if rule.is_unready && !self.ports.passes_probes().await {
+            return Err(Refusal::Unready);
+        }
         let tls_name = match u16::try_from(rule.pod_port) {
             Ok(port @ 1..) => pod_tls_name(port),
             _ => agent_tls_name(&instance.namespace, &instance.service),

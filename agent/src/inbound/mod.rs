@@ -178,7 +178,7 @@ impl InboundRelay {
 
     /// The purpose follows from the configuration that the handshake has used, and so from how the client has authenticated.
     async fn accept(&self, io: Box<dyn Io>) -> io::Result<(PeerTls, Purpose)> {
-        weft_host::set_keepalive(&*io, heartbeats::KEEPALIVE_SILENCE);
+        weft_host::set_keepalive(&*io, heartbeats::KEEPALIVE_IDLE, heartbeats::NODE_SILENCE_MAX);
         let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket::for_tls(io)).await?;
         let alpn = start.client_hello().alpn().and_then(|mut offered| offered.next()).unwrap_or_default().to_vec();
         let config = match &alpn[..] {
@@ -189,6 +189,9 @@ impl InboundRelay {
         };
 
         let mut io = Box::new(start.into_stream(config).await?);
+        if let (DIRECT_ALPN | IDENTIFIED_ALPN, Some(socket)) = (&alpn[..], socket::beneath_tls(&**io.get_ref().0)) {
+            weft_host::set_keepalive(socket, heartbeats::KEEPALIVE_IDLE, heartbeats::AGENT_SILENCE_MAX);
+        }
         let purpose = match &alpn[..] {
             DIRECT_ALPN => Purpose::Peer { hello: messages::read(&mut io).await?, is_relayed: false },
             IDENTIFIED_ALPN => match messages::read(&mut io).await? {

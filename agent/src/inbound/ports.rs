@@ -10,13 +10,13 @@ use weft_host::Listener;
 use weft_tunnel::{AGENT_DOMAIN, agent_tls_name, pod_port};
 
 use super::workload::WorkloadPort;
-use crate::{Offer, Pod};
+use crate::{Offer, Pod, ReadinessCheck};
 
 pub(crate) enum WorkloadPorts {
     /// The ports of `--serve`, by their TLS names.
     Served(BTreeMap<String, Arc<WorkloadPort>>),
     /// Any port on which a pod's application accepts connections from other pods.
-    OfPod { ips: Vec<IpAddr>, status: watch::Sender<PodStatus> },
+    OfPod { ips: Vec<IpAddr>, status: watch::Sender<PodStatus>, readiness: Option<ReadinessCheck> },
 }
 
 impl WorkloadPorts {
@@ -34,7 +34,15 @@ impl WorkloadPorts {
     }
 
     pub(crate) fn of_pod(pod: &Pod) -> WorkloadPorts {
-        WorkloadPorts::OfPod { ips: pod.ips.clone(), status: pod.status.clone() }
+        WorkloadPorts::OfPod { ips: pod.ips.clone(), status: pod.status.clone(), readiness: pod.readiness.clone() }
+    }
+
+    /// Returns whether the workload is a pod whose readiness probes pass.
+    pub(super) async fn passes_probes(&self) -> bool {
+        match self {
+            WorkloadPorts::OfPod { readiness: Some(check), .. } => check().await,
+            _ => false,
+        }
     }
 
     /// Returns the names for the agent's certificate.
@@ -48,7 +56,7 @@ impl WorkloadPorts {
     pub(super) fn select(&self, tls_name: &str) -> Option<Arc<WorkloadPort>> {
         match self {
             WorkloadPorts::Served(ports) => ports.get(tls_name).cloned(),
-            WorkloadPorts::OfPod { ips, status } => {
+            WorkloadPorts::OfPod { ips, status, .. } => {
                 // A node names port 0 to verify an announcement.
                 let port = pod_port(tls_name).filter(|port| *port != 0)?;
                 status.send_if_modified(|status| !std::mem::replace(&mut status.has_served, true));

@@ -370,6 +370,9 @@ def the_rules_for_a_boot_refuse_the_mesh_of_the_last_state(_):
         assert f"{ip('db')} . {PORT}" in run("standby", "nft list set inet weft mesh4")
         assert f"{ip6('db')} . {PORT}" in run("standby", "nft list set inet weft mesh6")
         assert reaches("standby", "outside", PORT)
+        run("standby", "sh -c 'nft flush ruleset; echo damaged > standby-state/agent.state'")
+        run("standby", f"./weft agent {flags} --install-rules {site.AGENT_USER} --incoming-only")
+        assert not reaches("standby", "outside", PORT)
     finally:
         run("standby", "nft flush ruleset")
 

@@ -247,8 +247,8 @@ pub enum Command {
     Top(Top),
     /// Give an unmodified application an identity and TLS.
     ///
-    /// Runs beside the application until SIGTERM. It carries the application's connections to a node, with the identity
-    /// of --token-file, and accepts incoming connections only if a node admits them.
+    /// Runs beside the application until SIGTERM. It encrypts the application's connections, gives them the identity
+    /// of --token-file, and admits incoming ones by the cluster's roles.
     Agent(Box<Agent>),
     /// Add the agent to Kubernetes manifests.
     ///

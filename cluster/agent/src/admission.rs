@@ -15,6 +15,8 @@ pub struct Visitor<'a> {
     pub signer: &'a str,
     /// The fingerprint of the CA with which the caller has completed TLS.
     pub fingerprint: &'a [u8],
+    /// Whether it has dialled the instance's own address, at which readiness does not matter.
+    pub is_dialled: bool,
 }
 
 /// The reason why a table does not admit a connection. A node may know better.
@@ -26,10 +28,13 @@ pub enum Refusal {
     /// The table has no rule for the instance, or the rule does not admit the caller.
     #[error("the last known roles and NetworkPolicies do not admit the caller")]
     Denied,
+    /// The instance is a pod that must not get its Service's connections.
+    #[error("the pod is not ready")]
+    Unready,
 }
 
 impl Table {
-    /// Returns the rule that admits `visitor` to an instance.
+    /// Returns the rule that admits `visitor` to an instance. If it `is_unready`, the pod's probes must pass too.
     ///
     /// # Errors
     /// The reason why there is none.
@@ -53,9 +58,13 @@ impl Table {
             return Err(Refusal::Identity);
         }
 
-        let rule: PortRule = self.get(&keys::rule(to)).ok_or(Refusal::Denied)?;
+        let mut rule: PortRule = self.get(&keys::rule(to)).ok_or(Refusal::Denied)?;
+        rule.is_unready &= !visitor.is_dialled;
         let is_reachable = rule.network.as_ref().is_none_or(|network| self.is_reachable(network, &identity.pod));
-        if is_reachable && has_role(&rule, caller) { Ok(rule) } else { Err(Refusal::Denied) }
+        if !is_reachable || !has_role(&rule, caller) {
+            return Err(Refusal::Denied);
+        }
+        if rule.is_unready && link == NodeLink::Current { Err(Refusal::Unready) } else { Ok(rule) }
     }
 
     fn is_reachable(&self, rule: &NetworkRule, pod: &[u8]) -> bool {

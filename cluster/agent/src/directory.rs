@@ -11,10 +11,9 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
-use weft_cluster_registry::registry::{ADDRESSES_KEY, Service, State, claimed_addresses, is_draining, names};
+use weft_cluster_registry::registry::{Service, State, claimed_addresses, is_draining, is_unready, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::route::accepts_grants;
-use weft_common::instance_metadata::UNREADY_KEY;
+use weft_cluster_routing::route::{accepts_grants, can_serve};
 use weft_proto::internal::v1::table_endpoint;
 use weft_proto::internal::v1::{
     AgentInstance, InstanceRecord, NetworkRule, PortRule, ServiceRecord, TableEndpoint, TableService, TableSigners,
@@ -111,14 +110,12 @@ impl Directory {
 
         let mut services = Vec::new();
         let mut by_fingerprint = BTreeMap::<_, Vec<_>>::new();
-        let unready = unready_pods(registry);
         for service in direct {
             let record = service.record();
             let section_name = keys::service(&name_of(record));
             let mut section = Section::from([entry(&section_name, &describe(registry, service))]);
             let mut has_open_port = false;
-            let awaited = unready.get(&(&*record.namespace, &*record.name)).into_iter().flatten();
-            for instance in awaited.chain(registry.instances_of(service)).filter(|instance| accepts_grants(instance)) {
+            for instance in registry.instances_of(service).filter(|instance| accepts_grants(instance)) {
                 let Some(fingerprint) = fingerprint(&instance.tls_ca_pem) else { continue };
                 by_fingerprint.entry(fingerprint.clone()).or_default().push((services.len(), instance.clone()));
                 add_instance(&mut section, registry, &holders, instance, fingerprint);
@@ -205,6 +202,7 @@ impl Directory {
             admits_pods: is_open_port(&self.view.registry, instance),
             network,
             pod_port: instance.pod_port,
+            is_unready: is_unready(instance),
             ips: claimed_addresses(instance).map(|address| address.ip().to_string()).collect(),
             ..listed.callers.get_or_init(|| access::tcp_callers(&self.view, &record.namespace, &record.name)).clone()
         }
@@ -236,23 +234,6 @@ fn needs_no_node(record: &ServiceRecord) -> bool {
         && !record.policies.iter().any(has_subsets)
 }
 
-/// Returns the pods that each service waits for, as instances that are down. A rollout can finish while no node runs.
-fn unready_pods(registry: &State) -> BTreeMap<(&str, &str), Vec<Arc<InstanceRecord>>> {
-    let mut by_service = BTreeMap::<_, Vec<_>>::new();
-    // Only service discovery sets that port.
-    for port in registry.instances().filter(|instance| instance.pod_port != 0) {
-        for service in port.metadata.get(UNREADY_KEY).into_iter().flat_map(|services| services.split(',')) {
-            let mut instance = InstanceRecord::clone(port);
-            instance.service = service.to_owned();
-            (instance.healthy, instance.is_busy) = (false, false);
-            // Its own address keeps leading to the pod's port.
-            instance.metadata.remove(ADDRESSES_KEY);
-            by_service.entry((&*port.namespace, service)).or_default().push(Arc::new(instance));
-        }
-    }
-    by_service
-}
-
 fn is_open_port(registry: &State, instance: &InstanceRecord) -> bool {
     access::is_open_port(registry, &instance.namespace, &instance.service, Some(&instance.address))
 }
@@ -278,8 +259,7 @@ fn share(section: Section, known: Option<&Arc<Section>>) -> Arc<Section> {
 fn describe(registry: &State, service: &Service) -> TableService {
     let record = service.record();
     let quota = registry.quota(&record.namespace).and_then(|record| record.quota.as_ref());
-    let lacks_agent =
-        |instance: &Arc<InstanceRecord>| (instance.healthy || instance.is_busy) && !accepts_grants(instance);
+    let lacks_agent = |instance: &Arc<InstanceRecord>| can_serve(instance) && !accepts_grants(instance);
     let has_only_aliases = |policy: &Policy| *policy == Policy { aliases: policy.aliases.clone(), ..Policy::default() };
     TableService {
         balance: record.balance,
@@ -329,7 +309,14 @@ fn add_instance(
     };
     let name = instance_name(instance);
     let InstanceRecord { pod_port, weight, .. } = *instance;
-    let endpoint = TableEndpoint { address: name.address.clone(), pod_port, fingerprint, weight, state: state.into() };
+    let endpoint = TableEndpoint {
+        address: name.address.clone(),
+        pod_port,
+        fingerprint,
+        weight,
+        state: state.into(),
+        is_unready: is_unready(instance),
+    };
     section.extend([entry(keys::endpoint(&name), &endpoint)]);
 
     for address in claimed_addresses(instance) {

@@ -56,6 +56,8 @@ pub struct Route {
     /// `None` if the workload has dialled an instance. The targets are then its claimants, in order.
     service: Option<TableService>,
     targets: Vec<Target>,
+    /// Whether the service has limits or instances that only a node applies.
+    pub prefers_node: bool,
 }
 
 impl Table {
@@ -93,9 +95,12 @@ impl Table {
         }
 
         if link == NodeLink::Current {
-            targets.retain(|target| !service.prefers_node && target.endpoint.state() != State::Down);
+            targets.retain(|Target { endpoint, .. }| {
+                !service.prefers_node && endpoint.state() != State::Down && (is_dialled || !endpoint.is_unready)
+            });
         }
-        (!targets.is_empty()).then(|| Route { service: (!is_dialled).then_some(service), targets })
+        let prefers_node = service.prefers_node;
+        (!targets.is_empty()).then(|| Route { service: (!is_dialled).then_some(service), targets, prefers_node })
     }
 
     fn claimants(&self, address: SocketAddr) -> Vec<Target> {
@@ -109,6 +114,11 @@ impl Table {
 }
 
 impl Route {
+    /// Returns whether the workload has dialled an instance's own address.
+    pub fn is_dialled(&self) -> bool {
+        self.service.is_none()
+    }
+
     /// Returns the service of the remaining targets, if there are any.
     pub fn service(&self) -> Option<&AgentInstance> {
         self.targets.first().map(|target| &target.instance)
@@ -123,7 +133,8 @@ impl Route {
         let loads = Vec::from_iter(self.targets.iter().map(load));
         // An agent of release 0.6 always fails, and gets its share through a node.
         let rank = |index: &usize| {
-            (link == NodeLink::Current || !loads[*index].has_failed, self.targets[*index].endpoint.state)
+            let endpoint = &self.targets[*index].endpoint;
+            (link == NodeLink::Current || !loads[*index].has_failed, !endpoint.is_unready, endpoint.state)
         };
         let best = (0..loads.len()).map(|index| rank(&index)).max()?;
         let eligible = Vec::from_iter((0..loads.len()).filter(|index| rank(index) == best));

@@ -120,7 +120,7 @@ fn first_instance() -> AgentInstance {
 }
 
 fn admits(table: &Table, identity: &IssuedIdentity) -> bool {
-    let visitor = Visitor { identity, signer: "n1", fingerprint: b"own" };
+    let visitor = Visitor { identity, signer: "n1", fingerprint: b"own", is_dialled: false };
     table.admit(&visitor, &first_instance(), Millis(50), NodeLink::Absent).is_ok()
 }
 
@@ -229,7 +229,7 @@ fn an_identity_needs_its_key_a_current_signer_and_time() {
         ("n1", "other", 50, NodeLink::Absent, false),
         ("removed", "own", 50, NodeLink::Absent, false),
     ] {
-        let visitor = Visitor { identity: &alice, signer, fingerprint: fingerprint.as_bytes() };
+        let visitor = Visitor { identity: &alice, signer, fingerprint: fingerprint.as_bytes(), is_dialled: false };
         let result = table.admit(&visitor, &first_instance(), Millis(now), link);
         assert_eq!(result.is_ok(), is_admitted, "{signer} {fingerprint} {now} {link:?}");
     }
@@ -284,22 +284,27 @@ fn nodes_keep_what_needs_them() {
 }
 
 #[test]
-fn only_a_caller_without_a_node_tries_the_pods_that_were_not_ready() {
-    for (pod_port, expected) in [(5432, "21"), (0, "2")] {
-        let mut registry = registry(2);
-        registry.grants.push(grant("caller", "alice"));
-        registry.services.push(service("tcp:pod_port.5432", Policy::default()));
-        registry.instances[0] = InstanceRecord { pod_port, ..instance(1, "tcp:pod_port.5432") };
-        registry.instances[0].metadata.insert(UNREADY_KEY.into(), DB.into());
-        let directory = directory(&registry, None);
+fn a_pod_that_is_not_ready_takes_only_connections_to_its_own_address() {
+    let mut registry = registry(2);
+    registry.grants.push(grant("caller", "alice"));
+    registry.instances[0].metadata.insert(UNREADY_KEY.into(), "true".into());
+    let directory = directory(&registry, None);
 
-        let caller = table(&directory, &certified("alice"));
-        assert_eq!(hosts(&caller, ALIAS, NodeLink::Current).as_deref(), Some("2"));
-        assert_eq!(hosts(&caller, ALIAS, NodeLink::Absent).as_deref(), Some(expected));
-        assert_eq!(hosts(&caller, "10.0.0.1:5432", NodeLink::Absent), None);
-        let server = table(&directory, &certified("db"));
-        assert_eq!(admits(&server, &identity(&certified("alice"))), pod_port != 0);
-        assert!(!admits(&server, &identity(&certified("mallory"))));
+    let caller = table(&directory, &certified("alice"));
+    assert_eq!(hosts(&caller, ALIAS, NodeLink::Current).as_deref(), Some("2"));
+    assert_eq!(hosts(&caller, ALIAS, NodeLink::Absent).as_deref(), Some("21"));
+    assert_eq!(hosts(&caller, "10.0.0.1:5432", NodeLink::Current).as_deref(), Some("1"));
+
+    let server = table(&directory, &certified("db"));
+    for (principal, is_dialled, link, needs_probes) in [
+        ("alice", false, NodeLink::Current, Err(Refusal::Unready)),
+        ("alice", false, NodeLink::Absent, Ok(true)),
+        ("alice", true, NodeLink::Current, Ok(false)),
+        ("mallory", true, NodeLink::Absent, Err(Refusal::Denied)),
+    ] {
+        let identity = &identity(&certified(principal));
+        let visitor = Visitor { identity, signer: "n1", fingerprint: b"own", is_dialled };
+        assert_eq!(server.admit(&visitor, &first_instance(), Millis(50), link).map(|it| it.is_unready), needs_probes);
     }
 }
 

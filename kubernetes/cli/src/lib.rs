@@ -16,4 +16,5 @@ pub mod inject;
 pub mod lifecycle;
 pub mod pre_stop;
 mod probe;
+pub mod readiness;
 mod yaml;

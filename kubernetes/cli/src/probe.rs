@@ -34,6 +34,8 @@ pub(crate) struct Probe {
     #[serde(default)]
     timeout_seconds: u32,
     #[serde(default)]
+    pub(crate) initial_delay_seconds: u32,
+    #[serde(default)]
     success_threshold: u32,
     #[serde(default)]
     failure_threshold: u32,

@@ -93,11 +93,12 @@ pub fn set_reset_on_close(io: &dyn Io, resets: bool) {
     }
 }
 
-/// Makes an idle plain TCP socket fail once its peer's host has not responded for `silence`. Has no effect on any other stream.
-pub fn set_keepalive(io: &dyn Io, silence: Duration) {
+/// Makes a plain TCP socket probe its peer's host when it has been `idle`, and fail once that has not responded for `silence`. Has
+/// no effect on any other stream.
+pub fn set_keepalive(io: &dyn Io, idle: Duration, silence: Duration) {
     if let Some(stream) = (io as &dyn Any).downcast_ref::<TcpStream>() {
         // This fails only if the connection has already ended.
-        let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive(silence / 2, silence / 2));
+        let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive(idle, silence.saturating_sub(idle)));
     }
 }
 

@@ -77,7 +77,7 @@ fn service(view: &ClusterView, service: &Service) -> Value {
             "weight": instance.weight,
             "home": view.name_of(NodeId(instance.home)),
             "healthy": instance.healthy,
-            "usable": instance.healthy && view.usable(NodeId(instance.home)),
+            "usable": instance.healthy && weft_cluster_routing::route::can_serve(instance) && view.usable(NodeId(instance.home)),
             "reason": instance.reason,
         })).collect::<Vec<_>>(),
     })

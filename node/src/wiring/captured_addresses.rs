@@ -41,14 +41,14 @@ pub(super) fn compute(view: &ClusterView) -> CapturedAddresses {
 
 /// Returns addresses of instances, aliases of TCP services and ClusterIPs that are down. Agents confirm each with a probe.
 fn down_addresses(registry: &State) -> Vec<SocketAddr> {
-    let is_up = |instance: &Arc<InstanceRecord>| instance.healthy || instance.is_busy;
+    let is_up = |instance: &Arc<InstanceRecord>| weft_cluster_routing::route::is_up(instance);
     let mut down = BTreeSet::new();
     for service in registry.services_all() {
         let claimed = registry.instances_of(service).filter(|it| !is_up(it)).flat_map(|it| claimed_addresses(it));
         down.extend(claimed.filter(|address| !registry.instances_claiming(*address).any(is_up)));
         let record = service.record();
-        if (record.name.starts_with(names::TCP) || service.is_implicit()) && !registry.instances_of(service).any(is_up)
-        {
+        let is_served = registry.instances_of(service).any(|it| weft_cluster_routing::route::can_serve(it));
+        if (record.name.starts_with(names::TCP) || service.is_implicit()) && !is_served {
             let aliases = configured_aliases(record).chain(discovered_aliases(record));
             down.extend(aliases.filter_map(|alias| alias.parse::<SocketAddr>().ok()));
         }

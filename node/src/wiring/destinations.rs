@@ -46,7 +46,7 @@ impl TunnelDestination {
     pub(super) fn candidates<'a>(&'a self, view: &'a ClusterView) -> impl Iterator<Item = &'a InstanceRecord> {
         let instances = view.registry.instances_of(&self.service).map(|instance| &**instance);
         let dialled = instances.filter(|it| self.instance.as_deref().is_none_or(|address| address == it.address));
-        dialled.filter(|instance| instance.healthy || instance.is_busy)
+        dialled.filter(|it| if self.instance.is_some() { route::is_up(it) } else { route::can_serve(it) })
     }
 
     /// Returns whether a pod has dialled an address at which Kubernetes offers an open port.

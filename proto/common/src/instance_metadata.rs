@@ -4,7 +4,7 @@
 pub const DRAINING_KEY: &str = "weft.draining";
 /// The key of an instance whose agent accepts grants, and therefore direct connections. Its value is ignored.
 pub const GRANTS_KEY: &str = "weft.grants";
-/// The key of a pod's port that is not ready. Its value lists the TCP services that it then joins, separated by commas.
+/// The key of an instance whose pod is not ready. Its value is ignored.
 pub const UNREADY_KEY: &str = "weft.unready";
 /// The end of the TLS name of an instance that has an agent. A node presents its cluster certificate to such an instance.
 pub const AGENT_DOMAIN: &str = ".agent.weft.invalid";

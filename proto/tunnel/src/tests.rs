@@ -180,9 +180,16 @@ fn tables_and_saved_states_keep_their_bytes() {
         network,
         pod_port: 80,
         ips: vec!["i".into()],
+        is_unready: true,
     };
-    let endpoint =
-        wire::TableEndpoint { address: "a".into(), pod_port: 80, fingerprint: "f".into(), weight: 2, state: 2 };
+    let endpoint = wire::TableEndpoint {
+        address: "a".into(),
+        pod_port: 80,
+        fingerprint: "f".into(),
+        weight: 2,
+        state: 2,
+        is_unready: true,
+    };
     let service = wire::TableService { balance: 2, is_sticky: true, prefers_node: true };
     let identity = wire::IssuedIdentity {
         caller: None,
@@ -218,8 +225,13 @@ fn tables_and_saved_states_keep_their_bytes() {
     };
     let request =
         TunnelRequest { fingerprint: "f".into(), accepts_isolated: version, is_draining: true, ..Default::default() };
-    let hello =
-        wire::IdentifiedRequest { identity: Some(signed), instance: None, dialled_ip: "d".into(), is_probe: true };
+    let hello = wire::IdentifiedRequest {
+        identity: Some(signed),
+        instance: None,
+        dialled_ip: "d".into(),
+        is_probe: true,
+        is_dialled: true,
+    };
     weft_fuzz::golden(
         "agent-tables",
         &[state.encode_to_vec(), request.encode_to_vec(), hello.encode_to_vec()].concat(),

@@ -4,11 +4,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use weft_agent::{Agent, Pod, RulesState, StrictPorts};
+use weft_agent::{Agent, Pod, ReadinessCheck, RulesState, StrictPorts};
 use weft_cli_base::args::{self, PodFlags};
 use weft_cli_base::failure::Failure;
 use weft_host::{Host, Tasks};
 use weft_kubernetes_cli::lifecycle::{self, Membership, PROBE_PORT, PodLifecycle};
+use weft_kubernetes_cli::readiness::ReadinessProbes;
 
 /// Returns the pod of `--serve-pod`.
 pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failure> {
@@ -17,7 +18,10 @@ pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failu
     };
     let open = args.pod.open_ports.iter().filter_map(|port| port.for_tcp()).collect();
     let strict = StrictPorts { closed: args.closed_ports.clone(), open };
+    let probes = args.pod.readiness.as_deref().map(|probes| ReadinessProbes::new(ip, probes)).transpose();
+    let probes = probes.map_err(|error| Failure::invalid(format!("--readiness: {error}")))?;
     Ok(Pod {
+        readiness: probes.map(|probes| -> ReadinessCheck { Arc::new(move || Box::pin(probes.clone().pass())) }),
         listener: super::listen(host, SocketAddr::new(ip, args.listen.port())).await?,
         ips: super::addresses::of_workload(args.listen.ip(), Some(ip)),
         strict: args.strict.then_some(strict),

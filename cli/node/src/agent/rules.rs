@@ -349,12 +349,17 @@ pub(crate) fn install(args: &Agent, user: u32) -> Result<(), Failure> {
 /// Of the outgoing connections, refuses only those to the addresses in the agent's last state. A boot needs the others.
 pub(super) fn install_without_agent(args: Agent, user: u32) -> Result<(), Failure> {
     let store = args.state_dir.clone().map(|directory| StateFile { directory });
-    let addresses = store.map_or(Ok(None), |store| weft_agent::saved_addresses(&store)).unwrap_or_else(|error| {
-        eprintln!("warning: cannot read the agent's last state, so outgoing connections bypass the mesh: {error}");
-        None
-    });
-    let capture = addresses.as_ref().and(args.capture);
-    install_with(&Agent { capture, close_destinations: false, ..args }, user, capture.and(addresses))
+    let args = Agent { close_destinations: false, ..args };
+    match store.map_or(Ok(None), |store| weft_agent::saved_addresses(&store)) {
+        Ok(None) => install_with(&Agent { capture: None, ..args }, user, None),
+        Ok(addresses) => install_with(&args, user, args.capture.and(addresses)),
+        Err(error) => {
+            eprintln!(
+                "warning: cannot use the agent's state, so all outgoing connections fail until it starts: {error}"
+            );
+            install_with(&args, user, None)
+        }
+    }
 }
 
 fn install_with(args: &Agent, user: u32, addresses: Option<Vec<SocketAddr>>) -> Result<(), Failure> {

@@ -235,6 +235,9 @@ fn of_service(view: &ClusterView, service: &Service) -> Vec<String> {
         .map(|instance| {
             let home = NodeId(instance.home);
             match (instance.healthy, view.usable(home)) {
+                _ if weft_cluster_registry::registry::is_unready(instance) => {
+                    format!("{} is not ready, and gets only calls to its own address", instance.address)
+                }
                 (_, true) if instance.is_busy => {
                     format!(
                         "{} is busy, and gets only calls that no other instance can take: {}",

@@ -26,7 +26,7 @@ pub use addresses::{ADDRESSES_KEY, ADDRESSES_MAX, claimed_addresses};
 pub use check::{HttpKey, check_put};
 pub use configure::{check_service_settings, configure_command};
 pub(super) use destinations::DestinationIndex;
-pub use draining::{DRAINING_KEY, is_draining};
+pub use draining::{DRAINING_KEY, UNREADY_KEY, is_draining, is_unready};
 pub use policies::{POLICIES_BYTES_MAX, SUBSETS_MAX, check_subsets, is_same_method};
 
 use super::apply::{CommandResult, DONE, failed_precondition, full};

@@ -149,7 +149,11 @@ impl Round<'_> {
 
         let instances = service.filter(|_| is_current).into_iter().flat_map(|service| registry.instances_of(service));
         let instances: Vec<&InstanceRecord> = instances.map(Arc::as_ref).collect();
-        let weights = instances.iter().filter(|it| it.healthy).map(|it| (it.id, it.weight)).collect();
+        let weights = instances
+            .iter()
+            .filter(|it| it.healthy && crate::route::can_serve(it))
+            .map(|it| (it.id, it.weight))
+            .collect();
         let unassigned = || vec![SlotRecord::default(); settings.map_or(0, |settings| settings.slots as usize)];
         let slots = table.map_or_else(unassigned, |table| table.slots.clone());
 

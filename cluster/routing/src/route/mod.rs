@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::{Service, is_draining, names};
+use weft_cluster_registry::registry::{Service, is_draining, is_unready, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_common::instance_metadata::{AGENT_DOMAIN, GRANTS_KEY};
 use weft_proto::internal::v1::InstanceRecord;
@@ -80,8 +80,13 @@ pub fn callable<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterato
 /// Returns the busy and the draining instances that this node can reach. They take the calls of clients for which no
 /// [`callable`] instance is eligible. Work that can wait does not go to them.
 pub fn last_resorts<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
-    let is_last_resort = |instance: &InstanceRecord| instance.is_busy || (instance.healthy && is_draining(instance));
+    let is_last_resort = |instance: &InstanceRecord| can_serve(instance) && (instance.is_busy || is_draining(instance));
     view.registry.instances_of(service).filter(move |instance| is_last_resort(instance) && can_reach(view, instance))
+}
+
+/// Returns the instances that this node can reach, and that take only the calls to their own addresses.
+pub fn unready<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
+    view.registry.instances_of(service).filter(|it| is_up(it) && is_unready(it) && can_reach(view, it))
 }
 
 /// Returns whether an instance has a usable home node, or [`is_orphan`].
@@ -106,9 +111,19 @@ pub fn accepts_grants(instance: &InstanceRecord) -> bool {
         && instance.metadata.contains_key(GRANTS_KEY)
 }
 
-/// Returns whether an instance is healthy and not draining.
+/// Returns whether an instance is healthy, ready and not draining.
 pub fn is_in_service(instance: &InstanceRecord) -> bool {
-    instance.healthy && !is_draining(instance)
+    instance.healthy && !is_draining(instance) && !is_unready(instance)
+}
+
+/// Returns whether an instance takes the calls to its own address.
+pub fn is_up(instance: &InstanceRecord) -> bool {
+    instance.healthy || instance.is_busy
+}
+
+/// Returns whether an instance takes its service's calls, at least as a last resort.
+pub fn can_serve(instance: &InstanceRecord) -> bool {
+    is_up(instance) && !is_unready(instance)
 }
 
 /// Returns the instance that keyed balancing chooses for a key's hash, unless that instance is overloaded.
@@ -122,6 +137,7 @@ pub fn of_key(instances: &[&Arc<InstanceRecord>], key: u64) -> Option<InstanceId
 pub fn no_instance(view: &ClusterView, service: &Service) -> Error {
     let record = service.record();
     let reason = view.registry.instances_of(service).map(|instance| match instance.healthy {
+        _ if is_unready(instance) => format!("{} is not ready", instance.address),
         false if instance.reason.is_empty() => format!("{} is not healthy", instance.address),
         false => format!("{} is not healthy: {}", instance.address, instance.reason),
         true => format!("{}'s home node {} is not responding", instance.address, view.name_of(NodeId(instance.home))),
@@ -136,9 +152,8 @@ pub fn no_instance(view: &ClusterView, service: &Service) -> Error {
 /// outdated.
 pub fn is_settling(view: &ClusterView, namespace: &str, grpc_service: &str) -> bool {
     let service = view.registry.service_of_grpc(namespace, grpc_service);
-    let healthy = service.is_some_and(|service| {
-        view.registry.instances_of(service).any(|instance| instance.healthy || instance.is_busy)
-    });
+    let healthy =
+        service.is_some_and(|service| view.registry.instances_of(service).any(|instance| can_serve(instance)));
     healthy || view.registry_leader.is_none()
 }
 

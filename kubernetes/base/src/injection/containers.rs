@@ -12,7 +12,9 @@ pub(super) const RULES: &str = "weft-rules";
 pub(super) const CA_ANNOTATION: &str = "weft.dev/ca";
 const CREDENTIALS: &str = "/var/run/weft";
 /// It outlasts a container, and ends with the pod. An `emptyDir` would make `kubectl drain` refuse the pod.
-const STATE_DIRECTORY: &str = "/dev/shm/weft-agent";
+pub(super) const STATE_DIRECTORY: &str = "/dev/shm/weft-agent";
+/// The variable of the agent's `--readiness`.
+pub(super) const READINESS: &str = "WEFT_POD_READINESS";
 
 /// Returns the fields that both containers share. They pass Pod Security `restricted`.
 pub(super) fn template(image: &str, resources: &Value) -> Value {
@@ -75,10 +77,11 @@ pub(super) fn agent(mut container: Value, mut flags: Vec<String>, settings: &Age
     container
 }
 
-/// Lets the agent restart without a node. It is a variable, which older agents ignore.
-pub(super) fn keep_state(agent: &mut Value) {
-    if let Some(variables) = agent["env"].as_array_mut() {
-        variables.push(json!({"name": "STATE_DIRECTORY", "value": STATE_DIRECTORY}));
+/// Sets or removes a variable. Older agents ignore these, but would reject a flag.
+pub(super) fn set_variable(container: &mut Value, name: &str, value: Option<&str>) {
+    if let Some(Value::Array(variables)) = container.get_mut("env") {
+        variables.retain(|variable| variable["name"] != name);
+        variables.extend(value.map(|value| json!({"name": name, "value": value})));
     }
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use weft_common::open_port::OpenPort;
 
-use super::containers::{self, AGENT, CA_ANNOTATION, RULES};
+use super::containers::{self, AGENT, CA_ANNOTATION, READINESS, RULES, STATE_DIRECTORY};
 use super::object::{
     CONTAINER_LISTS, annotation, annotation_text, containers, items, list_mut, mapping_at, port_number, text,
 };
@@ -143,6 +143,7 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
     let mut rule_flags = flags.clone();
     rule_flags.extend(listed.iter().filter(|port| is_strict && port.is_udp_only).map(|port| format!("--open={port}")));
     rule_flags.extend(annotated_ports::<u16>(pod, "bypass-ports")?.iter().map(|port| format!("--bypass={port}")));
+    let readiness = probes::of_readiness(pod);
     for list in CONTAINER_LISTS {
         for container in list_mut(pod, list)? {
             flags.extend(probes::redirect(container, |port| closed.contains(port)));
@@ -157,10 +158,13 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
     let template = containers::template(image, &settings.resources.for_pod(pod, &settings.limit_ranges)?);
     let rules = containers::rules(template.clone(), &rule_flags, settings);
     let mut agent = containers::agent(template, flags, settings);
-    // Such a pod shares the directory with its machine.
-    if pod["spec"]["hostIPC"] != true {
-        containers::keep_state(&mut agent);
-    }
+    // With `hostIPC`, a pod shares the directory with its machine.
+    containers::set_variable(
+        &mut agent,
+        "STATE_DIRECTORY",
+        (pod["spec"]["hostIPC"] != true).then_some(STATE_DIRECTORY),
+    );
+    containers::set_variable(&mut agent, READINESS, readiness.as_deref());
     // Both come first, so that the application's init containers can already make calls.
     list_mut(pod, "initContainers")?.splice(..0, [rules, agent]);
     list_mut(pod, "volumes")?.push(containers::credentials(settings));
@@ -191,6 +195,8 @@ pub fn admit(pod: &mut Value, webhook: &str, settings: &AgentSettings, warnings:
         if let Some(mut kept) = earlier.iter().find(|it| it["name"] == container["name"]).cloned() {
             kept["args"] = container["args"].take();
             kept["readinessProbe"] = container["readinessProbe"].take();
+            let readiness = items(&container["env"]).iter().find(|variable| variable["name"] == READINESS);
+            containers::set_variable(&mut kept, READINESS, readiness.map(|variable| text(&variable["value"])));
             *container = kept;
         }
     }

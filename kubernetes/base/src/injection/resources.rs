@@ -42,7 +42,8 @@ impl AgentResources {
         {
             // The pod's own resources are for all its containers together.
             let is_shared =
-                ["requests", "limits"].iter().any(|kind| !pod["spec"]["resources"][kind][resource].is_null());
+                ["requests", "limits"].iter().any(|kind| !pod["spec"]["resources"][kind][resource].is_null())
+                    || exceeds_pod_max(pod, limit_ranges, resource, limit);
             let default = |text| if is_shared { None } else { Quantity::parse(text) };
             let range = ContainerRange::of(limit_ranges, resource);
 
@@ -97,6 +98,18 @@ fn is_guaranteed(pod: &Value) -> bool {
     })
 }
 
+/// Whether a LimitRange for whole pods leaves no room for another container with this limit.
+fn exceeds_pod_max(pod: &Value, limit_ranges: &[Value], resource: &str, limit: &str) -> bool {
+    let limits = containers(pod).filter_map(|container| Quantity::of(&container["resources"]["limits"][resource]));
+    let total: f64 = limits.chain(Quantity::parse(limit)).map(|limit| limit.amount).sum();
+    bounds(limit_ranges, "Pod", "max", resource).any(|max| total > max.amount)
+}
+
+fn bounds(limit_ranges: &[Value], kind: &str, field: &str, resource: &str) -> impl Iterator<Item = Quantity> {
+    let limits = limit_ranges.iter().flat_map(|range| items(&range["spec"]["limits"]));
+    limits.filter(move |it| it["type"] == kind).filter_map(move |it| Quantity::of(&it[field][resource]))
+}
+
 /// What a namespace's LimitRanges demand of one resource of every container.
 struct ContainerRange {
     min: Option<Quantity>,
@@ -106,10 +119,7 @@ struct ContainerRange {
 
 impl ContainerRange {
     fn of(limit_ranges: &[Value], resource: &str) -> ContainerRange {
-        let values = |field: &'static str| {
-            let limits = limit_ranges.iter().flat_map(|range| items(&range["spec"]["limits"]));
-            limits.filter(|it| it["type"] == "Container").filter_map(move |it| Quantity::of(&it[field][resource]))
-        };
+        let values = |field: &'static str| bounds(limit_ranges, "Container", field, resource);
         ContainerRange {
             min: values("min").reduce(|highest, next| highest.at_least(Some(next))),
             max: values("max").reduce(|lowest, next| lowest.at_most(Some(next))),

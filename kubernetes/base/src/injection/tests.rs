@@ -65,6 +65,30 @@ fn strict_mode_redirects_the_probes_of_closed_ports() {
 }
 
 #[test]
+fn the_agent_gets_the_readiness_probes_only_if_it_can_run_them_all() {
+    let readiness = |pod: &Value| {
+        let variables = items(&pod["spec"]["initContainers"][1]["env"]);
+        let variable = variables.iter().find(|variable| variable["name"] == "WEFT_POD_READINESS");
+        variable.map(|variable| text(&variable["value"]).to_owned())
+    };
+    for mode in [Mode::Permissive, Mode::Strict] {
+        let mut admitted = pod(&json!({}));
+        admit(&mut admitted, "webhook", &settings(mode), &mut Warnings::new()).unwrap();
+        let probes: Value = serde_json::from_str(&readiness(&admitted).unwrap()).unwrap();
+        assert_eq!(probes, json!([{"grpc": {"port": 81}, "timeoutSeconds": 1, "initialDelaySeconds": 0}]));
+
+        let sidecar = json!({"name": "later"});
+        admitted["spec"]["containers"].as_array_mut().unwrap().push(sidecar);
+        admit(&mut admitted, "webhook", &settings(mode), &mut Warnings::new()).unwrap();
+        assert_eq!(readiness(&admitted), None);
+
+        let mut gated = pod(&json!({}));
+        gated["spec"]["readinessGates"] = json!([{"conditionType": "example.com/attached"}]);
+        assert_eq!(readiness(&patched(gated, &settings(mode))), None);
+    }
+}
+
+#[test]
 fn a_udp_port_opens_no_tcp_port() {
     let pod = patched(pod(&json!({"weft.dev/open-ports": "81/udp"})), &settings(Mode::Strict));
     assert!(arguments(&pod, 0).ends_with("--strict --open=81/udp") && !arguments(&pod, 1).contains("--open"));
@@ -168,6 +192,8 @@ fn the_default_resources_fit_the_pod_and_its_namespace() {
     ] {
         assert_eq!(resources_in(&burstable, Value::Null, json!({"type": "Container", field: bounds})), expected);
     }
+    let nearly_full = json!({"type": "Pod", "max": {"cpu": 2, "memory": "1100Mi"}});
+    assert_eq!(resources_in(&burstable, Value::Null, nearly_full), "10m 200m  ");
     assert_eq!(resources_in(&guaranteed, Value::Null, Value::Null), "200m 200m 256Mi 256Mi");
     assert_eq!(resources_in(&burstable, json!({"limits": {"memory": "1Gi"}}), Value::Null), "10m 200m  ");
 }

@@ -72,10 +72,8 @@ pub(super) struct DesiredState {
     pub(super) awaits_instances: bool,
     /// The endpoints of the services that have or had agents.
     summaries: BTreeMap<ServiceKey, EndpointSummary>,
-    /// The HTTP and gRPC endpoints that are not ready, by their agent's address and their port.
+    /// The HTTP and gRPC endpoints that are no instances because they are not ready, by their agent's address and their port.
     request_ports: BTreeSet<(String, u16)>,
-    /// The TCP services that wait for such an endpoint.
-    unready: BTreeMap<(String, u16), Vec<String>>,
     /// The Services that get a new implicit service. One that it replaces, as when a port is renamed, stays until it has instances.
     renaming: BTreeSet<String>,
 }

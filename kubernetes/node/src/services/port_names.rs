@@ -16,6 +16,8 @@ use crate::objects::{ServicePort, text};
 pub(super) struct PortNames<'a> {
     numbers: BTreeMap<&'a str, Option<i32>>,
     targets: BTreeMap<&'a str, &'a str>,
+    /// False if the names are only reserved.
+    is_in_mesh: bool,
 }
 
 impl<'a> PortNames<'a> {
@@ -38,6 +40,7 @@ impl<'a> PortNames<'a> {
             let origin =
                 declaration.origins.first().cloned().unwrap_or_else(|| format!("{}/{service}", record.namespace));
             let own = all.entry(origin).or_default();
+            own.is_in_mesh |= !declaration.origins.is_empty();
             own.numbers.insert(&record.name, port);
             own.targets.insert(&record.name, &declaration.target_port);
         }
@@ -83,7 +86,7 @@ impl<'a> PortNames<'a> {
             _ if self.numbers.contains_key(numbered.as_str()) => false,
             Some(Some(holder)) => *holder == port.port,
             Some(None) => is_main,
-            None if self.numbers.is_empty() => is_main,
+            None if !self.is_in_mesh => is_main,
             // A port that changes its protocol keeps the form of its name.
             None => {
                 is_main && self.numbers.iter().any(|(name, holder)| !is_numbered(name) && *holder == Some(port.port))
@@ -116,5 +119,12 @@ mod tests {
         let port = ServicePort { name: Some("tcp".into()), port: 9100, ..ServicePort::default() };
         let chosen = [true, false].map(|is_alone| PortNames::default().choose(names::TCP, "store", &port, is_alone));
         assert_eq!(chosen, ["tcp:store", "tcp:store.9100"]);
+    }
+
+    #[test]
+    fn a_reserved_name_does_not_rename_the_other_ports_of_a_recreated_service() {
+        let port = ServicePort { name: Some("http".into()), port: 80, ..ServicePort::default() };
+        let reserved = PortNames { numbers: [("store", Some(8081))].into(), ..PortNames::default() };
+        assert_eq!(reserved.choose(names::HTTP, "store", &port, true), "http:store");
     }
 }

@@ -52,7 +52,9 @@ impl HealthService {
             let Some(known) = view.registry.service_of_grpc(namespace, service) else {
                 return ServingStatus::ServiceUnknown;
             };
-            view.registry.instances_of(known).any(|it| (it.healthy || it.is_busy) && view.usable(NodeId(it.home)))
+            view.registry
+                .instances_of(known)
+                .any(|it| weft_cluster_routing::route::can_serve(it) && view.usable(NodeId(it.home)))
         };
         match serves && !self.draining.is_cancelled() {
             true => ServingStatus::Serving,

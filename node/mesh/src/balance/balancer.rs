@@ -53,13 +53,15 @@ pub(crate) struct Member {
 pub(crate) struct BalancerPool {
     pub(crate) view: Arc<ClusterView>,
     pub(crate) service: Service,
-    /// The callable instances, followed by the last resorts.
+    /// The callable instances, followed by the last resorts, and then by those that are not ready.
     pub(crate) members: Vec<Member>,
     /// The number of callable instances.
     pub(crate) callable: usize,
+    /// The number of callable instances and last resorts.
+    pub(crate) ready: usize,
     /// The subsets of the callable instances.
     pub(crate) subsets: Subsets,
-    /// The subsets of all members, if some are last resorts.
+    /// The subsets of all ready members, if some are last resorts.
     pub(crate) fallback_subsets: Option<Subsets>,
     /// `None` if the service has neither limits nor a circuit breaker.
     pub(crate) limits: Option<ServiceLimits>,
@@ -131,13 +133,15 @@ impl BalancerPools {
         };
         let mut members: Vec<Member> = route::callable(view, service).map(&mut member).collect();
         let callable = members.len();
-        members.extend(route::last_resorts(view, service).map(member));
+        members.extend(route::last_resorts(view, service).map(&mut member));
+        let ready = members.len();
+        members.extend(route::unready(view, service).map(member));
         drop(seen);
 
         let subsets_of =
             |members: &[Member]| Subsets::new(view, service, members.iter().map(|member| &*member.instance));
         let subsets = subsets_of(&members[..callable]);
-        let fallback_subsets = (callable < members.len()).then(|| subsets_of(&members));
+        let fallback_subsets = (callable < ready).then(|| subsets_of(&members[..ready]));
         let limits = ServiceLimits::new(service, &state.overload, &state.meter);
         let uses_sessions = view.registry.uses_thrift_sessions(service);
         BalancerPool {
@@ -145,6 +149,7 @@ impl BalancerPools {
             service: service.clone(),
             members,
             callable,
+            ready,
             subsets,
             fallback_subsets,
             limits,
@@ -214,7 +219,7 @@ fn retain<T>(by_name: &mut ByName<T>, keep: impl Fn(&String, &String) -> bool) {
 impl BalancerPool {
     /// Returns the number of members, from the first, that share the calls: the callable ones, or else the last resorts.
     pub(crate) fn active(&self) -> usize {
-        if self.callable > 0 { self.callable } else { self.members.len() }
+        if self.callable > 0 { self.callable } else { self.ready }
     }
 
     /// Returns the mean latency of the other members that are not ejected, or 0 if it is unknown.

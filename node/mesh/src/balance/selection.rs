@@ -161,7 +161,7 @@ impl<'a, H: Head> Selection<'a, H> {
     fn busy_member_of_session(&self) -> Option<usize> {
         let rotation = self.rotation;
         let key = self.call.key?;
-        let index = (rotation.active()..rotation.members.len()).find(|index| {
+        let index = (rotation.active()..rotation.ready).find(|index| {
             let member = &rotation.members[*index];
             member.instance.is_busy
                 && route::affinity::is_pinned(key, &member.instance)

@@ -77,7 +77,7 @@ impl BalancerPool {
         availability: &dyn Fn(usize) -> Availability,
     ) -> Result<Option<&[usize]>, Error> {
         // Without any member, the balancer's error is the better one: it has the result of the health check.
-        if self.subsets.is_unrestricted() || self.members.is_empty() {
+        if self.subsets.is_unrestricted() || self.ready == 0 {
             return Ok(None);
         }
         let policy = call.policy(&self.service, head.path());

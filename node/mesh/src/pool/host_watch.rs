@@ -33,7 +33,7 @@ pub(crate) struct WatchedConnection {
 
 impl WatchedConnection {
     pub(crate) fn new(mut io: Box<dyn Io>, view: watch::Receiver<Arc<ClusterView>>, instance: InstanceId) -> Self {
-        weft_host::set_keepalive(&**socket(&mut io), SILENCE_MAX);
+        weft_host::set_keepalive(&**socket(&mut io), SILENCE_MAX / 2, SILENCE_MAX);
         WatchedConnection { io, view, instance, next_check: Box::pin(sleep(CHECK_INTERVAL)), has_user_timeout: false }
     }
 

@@ -87,6 +87,11 @@ def is_refused(host: str) -> bool:
     return "ConnectionRefusedError" in attempt(in_client("client", shlex.join(["python3", "-c", connect]))).stderr
 
 
+def has_left_the_mesh() -> bool:
+    """The gRPC port's name stays listed, because a role reserves it."""
+    return ":cart" not in admin("service list")
+
+
 def await_mesh(host: str) -> None:
     until(lambda: post(host).endswith(f"{CLIENT} 200"))
 
@@ -236,7 +241,7 @@ def adding_and_removing_agents_fails_no_call() -> None:
             deploy(server("cart", mode))
             if mode == "false":
                 until(lambda: post("cart.back").endswith("nobody 200"), 20)
-                until(lambda: "cart" not in admin("service list"), 60)
+                until(has_left_the_mesh, 60)
             else:
                 await_mesh("cart.back")
             assert post("cart.back", "plain").endswith("nobody 200")
@@ -252,7 +257,7 @@ def a_connection_outlives_its_services_stay_in_the_mesh() -> None:
         until(lambda: post("cart.back").startswith("plain-"), 10)
         with session("cart.back") as relayed:
             assert relayed().startswith("plain-")
-            until(lambda: "cart" not in admin("service list"), 60)
+            until(has_left_the_mesh, 60)
             time.sleep(2)
             assert exchange().startswith("meshed-")
             assert relayed().startswith("plain-")
@@ -282,17 +287,17 @@ def only_closed_ports_need_a_role() -> None:
     assert post("old.back").endswith("nobody 200")
 
 
-def a_pod_that_is_not_ready_gets_no_forged_principal() -> None:
+def a_pod_that_is_not_ready_keeps_its_roles_and_gets_no_forged_principal() -> None:
     clear()
     probe = shop.probe(exec={"command": ["test", "!", "-e", str(UNREADY)]})
     deploy(server("cart", "strict", readinessProbe=probe), service("cart"))
     name, ip = pod_of("cart")
-    admin("role set front --allow call --service '*'")
+    admin("role set front --allow call --service http:cart --service cart --service tcp:cart")
     admin(f"grant add front {CLIENT}")
     try:
         await_mesh("cart.back")
         run(f"kubectl exec -n back {name} -c app -- touch {UNREADY}")
-        until(lambda: "pod_port.8080" in admin("service list") and post(f"{ip}:{HTTP_PORT}").endswith(" 200"))
+        until(lambda: post("cart.back") == " 000" and post(f"{ip}:{HTTP_PORT}").endswith(" 200"))
         forged = post(f"-H 'weft-principal: admin' {ip}:{HTTP_PORT}")
         assert forged.endswith(f"{CLIENT} 200"), forged
         call = f"import grpc; print(grpc.insecure_channel('{ip}:{GRPC_PORT}').unary_unary('/shop.Cart/Get')(b'', timeout=8).decode())"
@@ -518,22 +523,42 @@ def calls_to_a_cluster_ip_need_no_dns() -> None:
             run("nft delete table ip dns")
 
 
+@contextlib.contextmanager
+def no_nodes() -> Iterator[None]:
+    run("kubectl scale statefulset weft -n bus --replicas 0")
+    try:
+        until(lambda: not get("pods -n bus --selector statefulset.kubernetes.io/pod-name")["items"], 180)
+        yield
+    finally:
+        run("kubectl scale statefulset weft -n bus --replicas 3")
+    run("kubectl rollout status statefulset/weft -n bus --timeout 300s")
+
+
+def without_nodes_a_standby_gets_calls_only_after_its_promotion() -> None:
+    clear()
+    apply(server("standby", readinessProbe=shop.probe(tcpSocket={"port": 9000})), service("standby", ports=PORTS[2:]), namespace="back")
+    until(lambda: "tcp:standby" in admin("service list"))
+    name, ip = pod_of("standby")
+    until(lambda: line(ip).startswith(name))
+    with no_nodes():
+        assert line(ip).startswith(name)
+        assert line("standby.back") == "failed"
+        run(f"kubectl exec -n back {name} -c app -- httpd -p 9000")
+        until(lambda: line("standby.back").startswith(name), 30)
+
+
 def a_new_pod_waits_while_weft_is_down() -> None:
     clear()
     deploy(server("outside", "false"), service("outside"))
     # No webhook responds in the outage, so the pod is admitted before it.
     spec = server("late")["spec"]["template"]["spec"] | {"schedulingGates": [{"name": "example.com/outage"}]}
     apply(resource("v1", "Pod", "late", metadata={"name": "late", "labels": {"app": "late"}}, spec=spec), service("late"), namespace="back")
-    run("kubectl scale statefulset weft -n bus --replicas 0")
-    try:
-        until(lambda: not get("pods -n bus --selector statefulset.kubernetes.io/pod-name")["items"], 180)
+    with no_nodes():
         run("""kubectl patch pod late -n back --type merge --patch '{"spec": {"schedulingGates": null}}'""")
         until(lambda: "cannot list the cluster's nodes" in attempt("kubectl logs late -n back -c weft-agent").stdout)
         time.sleep(8)
         assert "waiting" in get("pod late -n back")["status"]["containerStatuses"][0]["state"], "the application has started"
         assert post("outside.back").startswith("outside-")
-    finally:
-        run("kubectl scale statefulset weft -n bus --replicas 3")
     await_mesh("late.back")
 
 
@@ -544,7 +569,7 @@ CASES = [
     adding_and_removing_agents_fails_no_call,
     a_connection_outlives_its_services_stay_in_the_mesh,
     only_closed_ports_need_a_role,
-    a_pod_that_is_not_ready_gets_no_forged_principal,
+    a_pod_that_is_not_ready_keeps_its_roles_and_gets_no_forged_principal,
     network_policies_apply_to_relayed_and_direct_connections,
     the_plugin_decides_whether_an_ip_block_admits_a_pod,
     a_policy_that_blocks_the_nodes_locks_nobody_out,
@@ -555,5 +580,6 @@ CASES = [
     relayed_hooks_and_probes_fail_as_they_do_without_an_agent,
     pods_of_release_5_serve_until_a_rollout_replaces_them,
     calls_to_a_cluster_ip_need_no_dns,
+    without_nodes_a_standby_gets_calls_only_after_its_promotion,
     a_new_pod_waits_while_weft_is_down,
 ]

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use weft_cluster_base::Feature;
 use weft_cluster_registry::access::SERVICE_ACCOUNT;
-use weft_cluster_registry::registry::{DRAINING_KEY, check_put, is_port_open, names};
+use weft_cluster_registry::registry::{DRAINING_KEY, UNREADY_KEY, check_put, is_port_open, names};
 use weft_cluster_routing::route::is_in_service;
-use weft_common::instance_metadata::UNREADY_KEY;
 use weft_proto::internal::v1::{InstanceRecord, PutInstance, ServiceDeclaration};
+use weft_proto::v1::Balance;
 
 use super::{Context, DesiredState, ORIGIN};
 use crate::objects::{AGENT_LABEL, EndpointSlice, Labels, Service, text};
@@ -87,18 +88,22 @@ impl DesiredState {
         let key = (template.namespace.clone(), template.service.clone());
         let mut summary = self.summaries.remove(&key).unwrap_or_default();
         let best = endpoints.iter().map(|endpoint| endpoint.readiness).max();
+        // Nodes of release 0.6 would balance calls to such instances, and an owner must give up its keys.
+        let registry = context.tenancy.registered;
+        let has_owners = registry.service(&key.0, &key.1).is_some_and(|it| it.record().balance() == Balance::Owned);
+        let keeps_unready = registry.supports(Feature::UndeclaredPorts) && !has_owners;
         for endpoint in endpoints {
             let server = source.server(endpoint, &template.service, context.agents);
             summary.add(endpoint, server);
-            if endpoint.readiness == Readiness::NotServing {
+            let is_unready = endpoint.readiness == Readiness::NotServing;
+            if is_unready {
                 let Server::Announced(announced) = server else { continue };
-                let port = (announced.agent.address.clone(), endpoint.address.port());
-                if names::is_grpc(&template.service) || template.service.starts_with(names::HTTP) {
-                    self.request_ports.insert(port);
-                } else if template.namespace == source.namespace() {
-                    self.unready.entry(port).or_default().push(template.service.clone());
+                if !keeps_unready {
+                    if names::is_grpc(&template.service) || template.service.starts_with(names::HTTP) {
+                        self.request_ports.insert((announced.agent.address.clone(), endpoint.address.port()));
+                    }
+                    continue;
                 }
-                continue;
             }
 
             let mut put = template.clone();
@@ -108,8 +113,10 @@ impl DesiredState {
             let labels = endpoint.pod.map(|pod| (context.labels)(source.namespace(), pod));
             match server {
                 Server::Announced(announced) => {
-                    // It stays reachable at its own address.
-                    if endpoint.readiness == Readiness::ServingWhileTerminating {
+                    // In both states, it stays reachable at its own address.
+                    if is_unready {
+                        instance.metadata.insert(UNREADY_KEY.to_owned(), "true".to_owned());
+                    } else if endpoint.readiness == Readiness::ServingWhileTerminating {
                         instance.metadata.insert(DRAINING_KEY.to_owned(), "true".to_owned());
                     }
                     announced.route(&mut put, endpoint.address.port());
@@ -198,11 +205,7 @@ impl DesiredState {
 
         for (announced, port) in ports {
             let namespace = &announced.pod.namespace;
-            let mut metadata =
-                BTreeMap::from([(ORIGIN.to_owned(), format!("{namespace}/pods/{}", announced.pod.name))]);
-            if let Some(services) = self.unready.get(&(announced.agent.address.clone(), port)) {
-                metadata.insert(UNREADY_KEY.to_owned(), services.join(","));
-            }
+            let metadata = BTreeMap::from([(ORIGIN.to_owned(), format!("{namespace}/pods/{}", announced.pod.name))]);
             // Over TCP, callers could forge `weft-principal`. At an open port, they can do so anyway.
             let is_http = !is_port_open(announced.agent, port)
                 && self.request_ports.contains(&(announced.agent.address.clone(), port));

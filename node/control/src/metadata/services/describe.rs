@@ -1,7 +1,7 @@
 //! Converts service and instance records to their API types.
 
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::{Service, is_draining, names};
+use weft_cluster_registry::registry::{Service, is_draining, is_unready, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::is_in_service;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
@@ -50,7 +50,7 @@ pub(super) fn description(view: &ClusterView, known: &Service) -> v1::ServiceDes
     }
 }
 
-/// Whether an instance is healthy and not draining, and its home node is reachable.
+/// Whether an instance is in service, and its home node is reachable.
 fn callable(view: &ClusterView, record: &InstanceRecord) -> bool {
     is_in_service(record) && view.usable(NodeId(record.home))
 }
@@ -59,6 +59,7 @@ fn instance(view: &ClusterView, record: &InstanceRecord) -> v1::Instance {
     let home = view.name_of(NodeId(record.home));
     let reason = match record.healthy {
         true if callable(view, record) => String::new(),
+        true if is_unready(record) => "it is not ready".to_owned(),
         true if view.usable(NodeId(record.home)) => "it is shutting down".to_owned(),
         true => format!("its home node {home} is unreachable"),
         false => record.reason.clone(),

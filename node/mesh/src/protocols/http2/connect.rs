@@ -51,7 +51,7 @@ pub(super) async fn open(endpoint: &InstanceEndpoint, shared: &PoolContext) -> R
     let Connection { mut io, remote } = shared.dialer.open_within(endpoint, AppProtocol::Http2, timeout).await?;
     if endpoint.is_agent() {
         let socket = weft_net::endpoint::socket(&mut io);
-        weft_host::set_keepalive(&**socket, shared.config.keepalive_timeout);
+        weft_host::set_keepalive(&**socket, shared.config.keepalive_timeout / 2, shared.config.keepalive_timeout);
         weft_host::set_user_timeout(&**socket, Some(shared.config.keepalive_timeout));
     }
     match tokio::time::timeout_at(deadline, handshake(io, remote, &shared.config)).await {

@@ -51,6 +51,122 @@ fn workloads_connect_by_the_last_roles_while_no_node_runs() {
 }
 
 #[test]
+fn a_limit_applies_while_the_caller_changes_nodes() {
+    run_scenario(secured(796, vec![(1_000, Fault::Kill { node: 0, away: ms(20_000) })]), |shared| async move {
+        let site = Site::start(&shared).await?;
+        site.configure(Some(1)).await?;
+        let shop = site.shop().await?;
+        let _first = shop.open().await?;
+        shared.phase.send_replace(Phase::Storm);
+        sleep(ms(900)).await;
+        let mut others = Vec::new();
+        for _ in 0..20 {
+            others.push(shop.connect().await?);
+            sleep(ms(20)).await;
+        }
+        let admitted = futures::future::join_all(others.iter_mut().map(echoes)).await;
+        // The limit is per node, and only one of the two survivors counts the first connection.
+        assert!(admitted.iter().filter(|is_admitted| **is_admitted).count() <= 1, "{admitted:?}");
+        Ok(())
+    });
+}
+
+/// The address that the workloads dial has a server without an agent, which no connection may reach.
+#[test]
+fn a_member_never_gets_plaintext_through_faults_and_restarts() {
+    for seed in seeds([797, 798, 799, 800, 801, 802, 803, 804]) {
+        run_scenario(Plan { enforces_access: true, ..random(seed) }, |shared| async move {
+            let site = Site::start(&shared).await?;
+            let policies = vec![Policy { aliases: vec![address(ALIASED_PORT).to_string()], ..Policy::default() }];
+            let update =
+                ConfigureServiceRequest { service: SERVICE.into(), policies, set_policies: true, ..Default::default() };
+            site.admin.services().update(update).await?;
+            site.admin.access().grant("caller", "shop").await?;
+            let mut unprotected = site.listen(ALIASED_PORT).await?;
+            let tokens = [site.token("shop", 3_600_000).await?, site.token("rogue", 3_600_000).await?];
+            sleep(ms(5_000)).await;
+            shared.phase.send_replace(Phase::Storm);
+
+            let mut rng = SeededRng::new(shared.seed());
+            let mut states = [(); 2].map(|()| Arc::<MemoryState>::default());
+            let began = Instant::now();
+            while began.elapsed() < ms(60_000) {
+                let index = rng.below(2) as usize;
+                if rng.below(4) == 0 {
+                    states[index] = Arc::default();
+                }
+                let (cable, stop) = (Cable::default(), CancellationToken::new());
+                let agent = Agent {
+                    upstreams: vec![redirected(site.listen(CAPTURED_ALIAS_PORT).await?, ALIASED_PORT)],
+                    platform: Platform { state: Some(states[index].clone()), ..Default::default() },
+                    drain_timeout: ms(100),
+                    ..site.agent(watch::channel(tokens[index].clone()).1)
+                };
+                let running = tokio::spawn(agent.run(cable.of(&site.host), stop.clone()));
+                for _ in 0..4 {
+                    cable.cut(&[site.node_port(), INBOUND_PORT][..rng.below(5).saturating_sub(2) as usize]);
+                    let mut connection = site.host.connect(address(CAPTURED_ALIAS_PORT)).await?;
+                    connection.io.write_u8(7).await?;
+                    let _ = timeout(ms(rng.below(7_000)), connection.io.read_u8()).await;
+                }
+                stop.cancel();
+                running.await??;
+            }
+
+            assert!(timeout(ms(100), unprotected.accept()).await.is_err(), "a connection has left the mesh");
+            let visits = site.visits.lock().unwrap();
+            assert!(!visits.is_empty() && visits.iter().all(|visit| visit.principal == "shop"), "{visits:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn clients_that_only_write_lose_nothing_while_the_network_is_down() {
+    run_scenario(secured(806, Vec::new()), |shared| async move {
+        let site = Site::start(&shared).await?;
+        let shop = site.shop().await?;
+        site.stop_server.cancel();
+        sleep(ms(1)).await;
+        let mut listener = site.listen(SERVER_PORT).await?;
+        let (sender, mut messages) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Ok(mut connection) = listener.accept().await {
+                let sender = sender.clone();
+                tokio::spawn(async move {
+                    let mut received = Vec::new();
+                    let _ = connection.io.read_to_end(&mut received).await;
+                    if let Some(message) = received.rsplit(|byte| *byte == b'<').next().filter(|it| it.ends_with(b">"))
+                    {
+                        sender.send(String::from_utf8_lossy(message).into_owned()).unwrap();
+                    }
+                });
+            }
+        });
+        shared.phase.send_replace(Phase::Storm);
+        let mut stream = shop.connect().await?;
+        stream.io.write_all(b"<before, ").await?;
+        sleep(ms(3_000)).await;
+
+        shop.cable.cut(&[INBOUND_PORT, site.node_port()]);
+        stream.io.write_all(b"during, ").await?;
+        let mut single = shop.connect().await?;
+        single.io.write_all(b"<single>").await?;
+        single.io.shutdown().await?;
+        sleep(ms(45_000)).await;
+        shop.cable.cut(&[]);
+        stream.io.write_all(b"after>").await?;
+        stream.io.shutdown().await?;
+
+        sleep(ms(30_000)).await;
+        let mut received = Vec::from_iter(std::iter::from_fn(|| messages.try_recv().ok()));
+        received.sort();
+        assert_eq!(received, ["before, during, after>", "single>"]);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_node_that_has_missed_a_revocation_relays_nothing() {
     let mut faults = vec![(0, Fault::Partition { side: vec![2], clients: false, lasts: ms(80_000) })];
     faults.extend(all_killed(35_000, 40_000).take(2));
@@ -86,6 +202,22 @@ fn a_connection_is_counted_once_although_no_node_admits_it() {
             report.services[0].callers.iter().map(|it| (&*it.name, it.stats.unwrap_or_default().calls, it.open)),
         );
         assert_eq!(callers, [("shop", 2, 1)]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_service_that_was_called_only_without_nodes_appears_in_the_map() {
+    run_scenario(secured(805, all_killed(0, 10_000).collect()), |shared| async move {
+        let site = Site::start(&shared).await?;
+        let shop = site.shop().await?;
+        shared.phase.send_replace(Phase::Storm);
+        sleep(ms(2_000)).await;
+        shop.open().await?;
+        sleep(ms(30_000)).await;
+        let report =
+            site.admin.traffic().report(GetTrafficRequest { service: SERVICE.into(), ..Default::default() }).await?;
+        assert_eq!(Vec::from_iter(report.services.iter().flat_map(|it| &it.callers).map(|it| &*it.name)), ["shop"]);
         Ok(())
     });
 }
@@ -166,7 +298,7 @@ fn a_copied_identity_admits_no_other_agent() {
                 identity: Some(identity.clone()),
                 instance: Some(instance),
                 dialled_ip: dialled_ip.into(),
-                is_probe: false,
+                ..Default::default()
             };
             messages::write(&mut io, &PeerHello { kind: Some(messages::peer_hello::Kind::Identified(request)) })
                 .await?;

@@ -85,7 +85,8 @@ impl Shop {
         let registered = self.state.clone();
         let agents = &Agents::join(self.pods.iter(), &registered);
         let leaving_for = &|_: &ServiceKey| self.leaving_for;
-        let context = Context { labels: &|_, _| None, agents, tenancy: tenancy(&registered), leaving_for };
+        let labels = &|_: &str, _: &str| Some(Default::default());
+        let context = Context { labels, agents, tenancy: tenancy(&registered), leaving_for };
         let wanted = DesiredState::of(&self.services, &self.slices, context);
         assert_eq!(wanted.faults, BTreeMap::new());
 
@@ -114,7 +115,8 @@ impl Shop {
         let describe = |instance: &Arc<InstanceRecord>| {
             let claimed = String::from_iter(claimed_addresses(instance).map(|address| format!(" for {address}")));
             let draining = if is_draining(instance) { " draining" } else { "" };
-            format!("{} {}{claimed}{draining}", instance.service, instance.address)
+            let unready = if weft_cluster_registry::registry::is_unready(instance) { " unready" } else { "" };
+            format!("{} {}{claimed}{draining}{unready}", instance.service, instance.address)
         };
         self.state.instances().filter(|instance| instance.namespace == "shop").map(describe).collect()
     }
@@ -175,16 +177,13 @@ fn a_service_is_in_the_mesh_from_its_first_agent_to_its_last() {
 }
 
 #[test]
-fn a_pod_that_is_not_ready_names_its_service() {
+fn a_pod_that_is_not_ready_stays_an_instance_of_its_service() {
     let mut shop = Shop::new();
     shop.at_level_7(|_| {});
-    shop.start_announced(1, false);
-    shop.start_announced(2, false);
-    for (first, expected) in [(READY, vec!["tcp:cart"]), (UNREADY, vec!["tcp:cart"; 2])] {
-        shop.select(&[(1, first), (2, UNREADY)]);
-        let named =
-            shop.state.instances().filter_map(|it| it.metadata.get(weft_common::instance_metadata::UNREADY_KEY));
-        assert_eq!(Vec::from_iter(named), expected);
+    shop.start_announced(1, true);
+    for (conditions, state) in [(UNREADY, " unready"), (READY, ""), (UNREADY, " unready")] {
+        shop.select(&[(1, conditions)]);
+        assert_eq!(shop.instances(), [format!("tcp:cart 10.1.0.1:7410 for 10.1.0.1:8081{state}")]);
     }
 }
 
