@@ -279,7 +279,7 @@ def a_stopped_agent_keeps_its_host_in_the_mesh(mesh):
     finally:
         site.install_rules("db", mesh.flags["db"])
         mesh.start_agent("db")
-        until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
+        until(lambda: all(outcome(lambda port=port: ask(ip("db"), b"echo", port)) == b"echo" for port in (PORT, PROXY_PORT)))
 
 
 def an_agent_that_reaches_no_node_stays_in_the_mesh(_):
