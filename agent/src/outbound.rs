@@ -9,11 +9,10 @@ use futures::FutureExt;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::time::{Instant, sleep};
 use weft_common::Backoff;
-use weft_host::{Connection, ConnectionPermit, Io};
+use weft_host::{Connection, ConnectionPermit};
 use weft_tunnel::TunnelRequest;
 
 use crate::capture::CaptureRouter;
-use crate::heartbeats::PeerState;
 use crate::inbound::ServerStarts;
 use crate::nodes::TunnelError;
 use crate::services::{MeshConnection, ServiceDialer};
@@ -46,7 +45,7 @@ pub(crate) struct Upstream {
     pub(crate) destination: Destination,
 }
 
-type WorkloadStream<'a> = BufReader<&'a mut Box<dyn Io>>;
+type WorkloadStream<'a> = BufReader<&'a PlainSocket>;
 
 impl Upstream {
     pub(crate) async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
@@ -57,17 +56,17 @@ impl Upstream {
             Destination::Original => (remote.to_string(), Some(self.router.mesh_addresses.track(remote))),
         };
 
-        let mut socket = PlainSocket::new(io);
+        let socket = PlainSocket::new(io);
         // The buffer serves only to look at the first byte. Larger reads bypass it.
-        let mut workload = BufReader::with_capacity(1, &mut socket.io);
+        let mut workload = BufReader::with_capacity(1, &socket);
         let began = Instant::now();
         let ended = match Box::pin(self.open(&mut workload, remote)).await {
-            Ok(Some(MeshConnection::Direct(connection))) => connection.relay(workload).await,
+            Ok(Some(MeshConnection::Direct(connection))) => connection.relay(&socket, workload).await,
             Ok(Some(MeshConnection::Tunnel(tunnel))) => {
                 // The other protocols detect truncation themselves, and a reset could discard their last complete response.
-                weft_host::set_reset_on_close(&***workload.get_ref(), tunnel.is_tcp_service);
-                weft_host::limit_unsent(&***workload.get_ref());
-                tunnel.relay(workload, &PeerState::default()).await
+                socket.configure(|io| weft_host::set_reset_on_close(io, tunnel.is_tcp_service));
+                socket.configure(weft_host::limit_unsent);
+                tunnel.relay(workload).await
             }
             Ok(None) => {
                 if let Some(address) = in_mesh {
@@ -102,16 +101,15 @@ impl Upstream {
         if !has_finished || began.elapsed() < SILENCE_MIN {
             return Err(error);
         }
+        let socket = *workload.get_ref();
         let mut failures = 0;
         while !error.is_rejection() && began.elapsed() < DELIVERY_TIME_MAX {
             sleep(DELIVERY_BACKOFF.pause(failures, 1.0)).await;
             failures += 1;
             let replayed = tokio::io::join(&data[..], &mut workload);
             match self.open(&mut &data[..], remote).await {
-                Ok(Some(MeshConnection::Direct(connection))) => return Ok(connection.relay(replayed).await),
-                Ok(Some(MeshConnection::Tunnel(tunnel))) => {
-                    return Ok(tunnel.relay(replayed, &PeerState::default()).await);
-                }
+                Ok(Some(MeshConnection::Direct(connection))) => return Ok(connection.relay(socket, replayed).await),
+                Ok(Some(MeshConnection::Tunnel(tunnel))) => return Ok(tunnel.relay(replayed).await),
                 Ok(None) => break,
                 Err(next) => error = next,
             }
@@ -146,8 +144,8 @@ impl Upstream {
     }
 
     async fn relay_directly(&self, workload: WorkloadStream<'_>, to: SocketAddr) -> io::Result<()> {
-        let mut server = PlainSocket::new(self.services.nodes.host.connect(to).await?.io);
-        weft_tunnel::relay(workload, &mut server.io).await?;
+        let server = PlainSocket::new(self.services.nodes.host.connect(to).await?.io);
+        weft_tunnel::relay(workload, &server).await?;
         server.close();
         Ok(())
     }

@@ -19,8 +19,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Repeating an announcement costs a node one lookup. It restores one that the registry has lost.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Runs a pod's readiness probes, and returns whether they pass.
-pub type ReadinessCheck = Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
+/// Runs a pod's readiness probes, and returns whether it is ready. Takes whether it was.
+pub type ReadinessCheck = Arc<dyn Fn(bool) -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// The Kubernetes pod that an agent serves.
 pub struct Pod {

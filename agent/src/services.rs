@@ -1,13 +1,14 @@
 //! Opens a connection through the mesh: a direct one if the tables or a node admit it, and otherwise a tunnel.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::timeout;
-use weft_cluster_agent::{Choice, NodeLink, Route, Target};
+use tokio::time::{Instant, sleep, timeout};
+use weft_cluster_agent::{Choice, Load, NodeLink, Route, Target};
 use weft_tunnel::TunnelRequest;
 use weft_tunnel::messages::{AgentInstance, IdentifiedRequest};
 
@@ -17,6 +18,10 @@ use crate::nodes::{NodeDialer, Tunnel, TunnelError};
 
 /// If an instance's host has just been lost, each node would wait for it in turn. The workload believes that it is connected meanwhile.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long connections wait for a host's agent that has stopped. Its server may still run, and a service manager stops an agent before
+/// it starts the next.
+const RESTART_WAIT: Duration = Duration::from_secs(5);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DESTINATIONS_MAX: usize = 4_096;
 
 pub(crate) struct ServiceDialer {
@@ -32,6 +37,8 @@ pub(crate) struct History {
     /// The pod that it led to last, which is chosen again if its Service has session affinity.
     last_pod: Option<AgentInstance>,
     turn: u64,
+    /// When its host was first found without an agent, since the last connection.
+    lacks_agent_since: Option<Instant>,
 }
 
 pub(crate) enum MeshConnection {
@@ -49,7 +56,37 @@ impl ServiceDialer {
     /// Reads the request's destination, its broker address and its name aliases.
     pub(crate) async fn open(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
         let late = |_| TunnelError::NodeFailed(format!("no node has opened the connection within {OPEN_TIMEOUT:?}"));
-        timeout(OPEN_TIMEOUT, self.open_on_any_path(request)).await.map_err(late)?
+        loop {
+            match timeout(OPEN_TIMEOUT, self.open_on_any_path(request)).await.map_err(late)? {
+                Ok(connection) => {
+                    if let Some(history) = self.history.lock().get_mut(&request.destination) {
+                        history.lacks_agent_since = None;
+                    }
+                    return Ok(connection);
+                }
+                Err(error) if !error.is_rejection() && Box::pin(self.pause_for_restart(request)).await => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Follows a failure. If the destination is a host whose agent has just stopped, it pauses and returns true.
+    pub(crate) async fn pause_for_restart(&self, request: &TunnelRequest) -> bool {
+        let route = self.control.table.borrow().route(&request.destination, &request.name_aliases, NodeLink::Absent);
+        let target =
+            route.and_then(|mut route| route.take_next(Choice::default(), NodeLink::Absent, |_| Load::default()));
+        let Some(target) = target.filter(|target| target.instance.pod_port == 0) else { return false };
+        let since = match self.update_history(request, |_| {}).lacks_agent_since {
+            Some(since) => since,
+            None if self.direct.lacks_agent(&target).await => Instant::now(),
+            None => return false,
+        };
+        self.update_history(request, |history| history.lacks_agent_since = Some(since));
+        let may_return = since.elapsed() < RESTART_WAIT;
+        if may_return {
+            sleep(RESTART_POLL_INTERVAL).await;
+        }
+        may_return
     }
 
     /// Returns whether a connection would fail now, because its destination is down, the caller is denied, or nothing can admit it.
@@ -100,11 +137,16 @@ impl ServiceDialer {
         is_probe: bool,
     ) -> Option<(Target, AdmittedStream)> {
         let identity = self.control.table.borrow().identity()?;
-        let History { last_pod, turn } = self.update_history(request, |history| history.turn += 1);
+        let History { last_pod, turn, .. } = self.update_history(request, |history| history.turn += 1);
         let last = last_pod.as_ref().map(|pod| pod.address.as_str());
+        // Its agent may refuse because of a probe that Kubernetes would tolerate or ignore.
+        let mut last_resort = None;
         loop {
             let choice = Choice { agent_id: &self.nodes.key.agent_id, last, turn, roll: self.nodes.host.random_id() };
-            let target = route.take_next(choice, link, |target| self.direct.load(target))?;
+            let (target, is_dialled) = match route.take_next(choice, link, |target| self.direct.load(target)) {
+                Some(target) => (target, route.is_dialled()),
+                None => (last_resort.take()?, true),
+            };
             if link == NodeLink::Current && self.direct.load(&target).has_failed {
                 return None;
             }
@@ -113,16 +155,19 @@ impl ServiceDialer {
                 instance: Some(target.instance.clone()),
                 dialled_ip: target.dialled_ip.map(|ip| ip.to_string()).unwrap_or_default(),
                 is_probe,
-                is_dialled: route.is_dialled(),
+                is_dialled,
             };
-            match self.direct.connect_identified(&target, hello, route.service().is_none()).await {
+            let error = match self.direct.connect_identified(&target, hello, route.service().is_none()).await {
                 Ok(stream) => return Some((target, stream)),
-                Err(error) => {
-                    tracing::debug!(address = target.instance.address, %error, "the tables admit no connection")
-                }
-            }
+                Err(error) => error,
+            };
+            tracing::debug!(address = target.instance.address, %error, "the tables admit no connection");
             if link == NodeLink::Current {
                 return None;
+            }
+            let was_ready_pod = target.instance.pod_port != 0 && !target.endpoint.is_unready;
+            if was_ready_pod && !is_dialled && error.kind() == io::ErrorKind::PermissionDenied {
+                last_resort.get_or_insert(target);
             }
         }
     }
@@ -134,7 +179,7 @@ impl ServiceDialer {
             all.pop_first();
         }
         // Agents that start together must not all take the same turns.
-        let new = || History { last_pod: None, turn: self.nodes.host.random_id() >> 32 };
+        let new = || History { turn: self.nodes.host.random_id() >> 32, ..History::default() };
         let history = all.entry(request.destination.clone()).or_insert_with(new);
         change(history);
         history.clone()

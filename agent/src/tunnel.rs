@@ -9,7 +9,6 @@ use weft_host::Io;
 use weft_sdk::ErrorCode;
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
-use crate::heartbeats::{PeerIo, PeerState};
 use crate::liveness::NodeActivity;
 
 pub(crate) struct Tunnel {
@@ -21,9 +20,9 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    /// Relays the workload's connection until it ends, or the node or the host at the far end is lost.
-    pub(crate) async fn relay(self, workload: impl AsyncRead + AsyncWrite, peer: &PeerState) -> io::Result<()> {
-        let node = PeerIo { io: self.node.track(self.io), peer };
+    /// Relays the workload's connection until it ends, or the node is lost.
+    pub(crate) async fn relay(self, workload: impl AsyncRead + AsyncWrite) -> io::Result<()> {
+        let node = self.node.track(self.io);
         tokio::select! {
             biased;
             ended = weft_tunnel::relay_to_node(workload, node, self.updates) => ended,

@@ -121,8 +121,10 @@ impl RuleKeeper {
     /// The nodes' list has unverified claims, and the aliases of other namespaces.
     async fn refuse_if_down(self: Arc<Self>, address: SocketAddr) {
         let request = self.services.request_to(address).await;
-        if self.services.control.lacks_instance(&request).await {
-            self.refuse(address, request);
+        while self.services.control.lacks_instance(&request).await {
+            if !self.services.pause_for_restart(&request).await {
+                return self.refuse(address, request);
+            }
         }
     }
 

@@ -18,8 +18,9 @@ use weft_tunnel::messages::{AgentInstance, DirectRoute, IdentifiedRequest, peer_
 
 use crate::bypasses::MeshAddresses;
 use crate::control::Supervised;
-use crate::heartbeats::{HostWatch, PeerIo, PeerState};
+use crate::heartbeats::{HostWatch, Side};
 use crate::nodes::NodeDialer;
+use crate::socket::PlainSocket;
 use server::{PeerStream, ServerAgent};
 
 /// How long an unused agent's TLS sessions, and the state of the path to it, are kept.
@@ -103,6 +104,14 @@ impl DirectDialer {
         Ok(AdmittedStream::new(&server, server.connect_identified(hello, is_last).await?))
     }
 
+    /// Returns whether a target's host responds, but has no agent.
+    pub(crate) async fn lacks_agent(&self, target: &Target) -> bool {
+        match self.server(&target.instance, target.dialled_ip, &target.endpoint.fingerprint) {
+            Ok(server) => server.refuses_connections().await,
+            Err(_) => false,
+        }
+    }
+
     pub(crate) fn load(&self, target: &Target) -> Load {
         let servers = self.servers.lock();
         let known = servers.get(&server_key(&target.instance, target.dialled_ip));
@@ -138,20 +147,18 @@ impl DirectDialer {
 }
 
 impl DirectConnection {
-    /// Relays the workload's connection until both directions have ended.
-    pub(crate) async fn relay(mut self, workload: impl AsyncRead + AsyncWrite) -> io::Result<()> {
-        let peer = &PeerState::default();
+    /// Relays the stream of the workload's socket until both directions have ended.
+    pub(crate) async fn relay(mut self, socket: &PlainSocket, workload: impl AsyncRead + AsyncWrite) -> io::Result<()> {
         let revoked = async {
             self.supervised.revoked().await;
         };
         let AdmittedStream { stream, host, _open } = self.admitted;
         match stream {
             PeerStream::Direct(io, _in_mesh) => {
-                host.supervise(peer, revoked, weft_tunnel::relay(workload, PeerIo { io, peer })).await
+                host.supervise(socket, Side::Client, revoked, weft_tunnel::relay(workload, io)).await
             }
             PeerStream::Relayed(tunnel) => {
-                let relay = Box::pin(tunnel.relay(workload, peer));
-                host.supervise(peer, revoked, relay).await
+                host.supervise(socket, Side::Client, revoked, Box::pin(tunnel.relay(workload))).await
             }
         }
     }

@@ -29,6 +29,8 @@ use crate::weak_map::WeakMap;
 
 /// The timeout for reaching the other host. The relay is used after it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest round trip of a refused connection.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for the TLS handshake. With [`CONNECT_TIMEOUT`], it leaves time for the relay before a grant expires.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The same for an agent that is the only choice left. Its kernel has accepted the connection, so it is probably just slow.
@@ -149,7 +151,7 @@ impl ServerAgent {
         Load { open: Arc::strong_count(&self.open) as u32 - 1, has_failed }
     }
 
-    /// Connects on the direct path, and waits for the agent's verdict.
+    /// Connects on the direct path, and waits for the agent's verdict. A refusal is `PermissionDenied`.
     pub(super) async fn connect_identified(&self, hello: IdentifiedRequest, is_last: bool) -> io::Result<PeerStream> {
         let fail = |was_silent| *self.failure.lock() = Some((Instant::now(), was_silent));
         let (connection, in_mesh) =
@@ -160,7 +162,10 @@ impl ServerAgent {
             let PeerVerdict { refusal } = messages::read(&mut io).await?;
             match refusal.is_empty() {
                 true => Ok(PeerStream::Direct(io, in_mesh)),
-                false => Err(io::Error::other(weft_common::text::escape(&refusal, &[]).to_string())),
+                false => {
+                    let reason = weft_common::text::escape(&refusal, &[]).to_string();
+                    Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+                }
             }
         };
         let within = if is_last { LAST_HANDSHAKE_TIMEOUT } else { HANDSHAKE_TIMEOUT };
@@ -194,6 +199,11 @@ impl ServerAgent {
             self.context.tasks.spawn("path probe", probe_until_open(Arc::downgrade(self)));
         }
         Ok(stream)
+    }
+
+    pub(super) async fn refuses_connections(&self) -> bool {
+        let dialled = timeout(REFUSAL_TIMEOUT, self.dial()).await;
+        matches!(dialled, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     async fn connect_directly(&self) -> io::Result<PeerStream> {
@@ -244,16 +254,10 @@ impl ServerAgent {
             tokio::select! {
                 biased;
                 never = Box::pin(server.send_heartbeats(path, &silence)) => match never {},
-                () = silence.exceeded() => {}
+                never = silence.count(&server.instance.address) => match never {},
             }
-            let AgentInstance { service, address, .. } = &server.instance;
-            tracing::warn!(
-                service,
-                address,
-                "an instance's host is lost; closing the connections on which it has sent data"
-            );
         };
-        let host = self.hosts.get_or_insert(path, HostWatch::is_alive, || HostWatch::start(&self.context.tasks, watch));
+        let host = self.hosts.get_or_insert(path, |_| true, || HostWatch::start(&self.context.tasks, watch));
         host.silence.end();
         host
     }

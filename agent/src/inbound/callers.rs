@@ -3,7 +3,6 @@
 //! A caller's agent closes its connections when a node tells it to. The server's agent asks as well, because the other one may be cut
 //! off from the nodes, or not obey.
 
-use std::future::pending;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,17 +95,14 @@ impl Callers {
 
     pub(super) fn watch_host(&self, request: &GrantRequest, peer: &Peer) -> Arc<HostWatch> {
         let released = self.tasks.released.clone();
-        let address = request.caller.as_ref().map(|caller| caller.address.clone());
+        let address = request.caller.as_ref().map(|caller| caller.address.clone()).unwrap_or_default();
         let watch = move |silence: Arc<Silence>| async move {
-            silence.exceeded().await;
-            // New heartbeats reach the successor.
-            if released.is_cancelled() {
-                return pending().await;
-            }
-            tracing::warn!(address, "a caller's host is lost; closing the connections on which it has received data");
+            // After that, new heartbeats reach the successor.
+            released.run_until_cancelled(silence.count(&address)).await;
+            silence.end();
         };
         let key = (request.caller_id.to_vec(), peer.is_relayed);
-        let host = self.hosts.get_or_insert(key, HostWatch::is_alive, || HostWatch::start(&self.tasks.all, watch));
+        let host = self.hosts.get_or_insert(key, |_| true, || HostWatch::start(&self.tasks.all, watch));
         host.silence.end();
         host
     }

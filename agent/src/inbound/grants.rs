@@ -23,7 +23,7 @@ use super::{CallerDialer, PeerTls, SourceRules, proxy_protocol};
 use crate::AgentTasks;
 use crate::bypasses::MeshAddress;
 use crate::control::ControlConnection;
-use crate::heartbeats::{PeerIo, PeerState};
+use crate::heartbeats::Side;
 use crate::socket::PlainSocket;
 
 /// The most granted connections.
@@ -241,13 +241,24 @@ impl Grants {
         permission: Option<Arc<Permission>>,
     ) -> io::Result<()> {
         let host = permission.as_ref().map(|_| self.callers.watch_host(request, &peer));
-        let identity = request.caller.clone().unwrap_or_default();
-        let client = &PeerState::of_client();
-        let relay = relay(peer, server, port, &identity, client);
-        match permission.zip(host) {
-            Some((permission, host)) => host.supervise(client, permission.revoked.cancelled(), relay).await,
-            None => relay.await,
+        let mut io = server.io;
+        if port.has_proxy_protocol {
+            let identity = request.caller.clone().unwrap_or_default();
+            let seen_by_node = identity.address.parse().ok().filter(|_| peer.is_relayed);
+            let header =
+                proxy_protocol::header(seen_by_node.unwrap_or(peer.remote), server.remote, &identity.principal);
+            io.write_all(&header).await?;
         }
+        let workload = PlainSocket::new(io);
+        let relay = weft_tunnel::relay(peer.io, &workload);
+        match permission.zip(host) {
+            Some((permission, host)) => {
+                host.supervise(&workload, Side::Server, permission.revoked.cancelled(), relay).await?;
+            }
+            None => relay.await?,
+        }
+        workload.close();
+        Ok(())
     }
 
     pub(super) fn source_rules(&self) -> Option<&dyn SourceRules> {
@@ -294,22 +305,4 @@ fn workload_name(identity: &CallerIdentity) -> String {
         Ok(address) if identity.principal == "anonymous" => address.ip().to_string(),
         _ => identity.principal.clone(),
     }
-}
-
-async fn relay(
-    peer: Peer,
-    server: Connection,
-    port: &WorkloadPort,
-    identity: &CallerIdentity,
-    client: &PeerState,
-) -> io::Result<()> {
-    let mut workload = PlainSocket::new(server.io);
-    if port.has_proxy_protocol {
-        let seen_by_node = identity.address.parse().ok().filter(|_| peer.is_relayed);
-        let header = proxy_protocol::header(seen_by_node.unwrap_or(peer.remote), server.remote, &identity.principal);
-        workload.io.write_all(&header).await?;
-    }
-    weft_tunnel::relay(PeerIo { io: peer.io, peer: client }, &mut workload.io).await?;
-    workload.close();
-    Ok(())
 }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rustls::RootCertStore;
 use rustls::pki_types::UnixTime;
-use weft_cluster_agent::{Refusal, Visitor};
+use weft_cluster_agent::{NodeLink, Refusal, Visitor};
 use weft_tls::self_issued::{Fingerprint, peer_fingerprint};
 use weft_tls::{HostClock, Signature};
 use weft_tunnel::messages::{AgentInstance, GrantRequest, IdentifiedRequest, IssuedIdentity, SignedIdentity};
@@ -82,7 +82,7 @@ impl InboundRelay {
             Visitor { identity: &identity, signer: &signer, fingerprint: &fingerprint, is_dialled: request.is_dialled };
         let link = self.control.link();
         let rule = self.control.table.borrow().admit(&visitor, &instance, self.host.wall(), link)?;
-        if rule.is_unready && !self.ports.passes_probes().await {
+        if link == NodeLink::Absent && !request.is_dialled && !self.ports.is_ready(!rule.is_unready).await {
             return Err(Refusal::Unready);
         }
         let tls_name = match u16::try_from(rule.pod_port) {

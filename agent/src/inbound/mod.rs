@@ -274,9 +274,9 @@ impl InboundRelay {
         }
 
         // An older node's health check sends nothing, and a reset after each would fill the server's log.
-        let mut workload = PlainSocket::new(io);
+        let workload = PlainSocket::new(io);
         let mut has_sent = false;
-        let relayed = weft_tunnel::relay(node, InspectWriter::new(&mut workload.io, |_| has_sent = true)).await;
+        let relayed = weft_tunnel::relay(node, InspectWriter::new(&workload, |_| has_sent = true)).await;
         if relayed.is_ok() || !has_sent {
             workload.close();
         }

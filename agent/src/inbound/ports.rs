@@ -37,11 +37,11 @@ impl WorkloadPorts {
         WorkloadPorts::OfPod { ips: pod.ips.clone(), status: pod.status.clone(), readiness: pod.readiness.clone() }
     }
 
-    /// Returns whether the workload is a pod whose readiness probes pass.
-    pub(super) async fn passes_probes(&self) -> bool {
+    /// Returns the result of a pod's readiness probes, or else the last known state.
+    pub(super) async fn is_ready(&self, was_ready: bool) -> bool {
         match self {
-            WorkloadPorts::OfPod { readiness: Some(check), .. } => check().await,
-            _ => false,
+            WorkloadPorts::OfPod { readiness: Some(check), .. } => check(was_ready).await,
+            _ => was_ready,
         }
     }
 

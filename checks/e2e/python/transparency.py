@@ -5,18 +5,17 @@ import json
 import os
 import shutil
 import socket
-import struct
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from pathlib import Path
 
 import agents_site as site
 from agents_site import NODES, admin, healthy, ip, run, start, stop, until
 from cases import run_cases
-from transparency_app import FLOOD_BYTES, PORT, PROXY_PORT, STOPPED_PORT
+from transparency_app import PORT, PROXY_PORT, STOPPED_PORT
+from transparency_table import ask, connect, echoes, ip6, outcome, run_table
 
 APP = f"{sys.executable} -B {Path(__file__).with_name('transparency_app.py')}"
 # `app0` is unplugged. `outside` never gets an agent.
@@ -27,31 +26,6 @@ FLAGS = {
     "front": "--capture 7411",
 }
 SERVICES = ["tcp:app", "tcp:pg", "tcp:proxied", "tcp:lost"]
-
-
-def ip6(host):
-    return "fd00::" + ip(host).rsplit(".", 1)[1]
-
-
-def connect(address, port=PORT, timeout=60):
-    return socket.create_connection((address, port), timeout)
-
-
-def ask(address, command, port=PORT):
-    with connect(address, port) as server, server.makefile("rb") as reader:
-        server.sendall(command + b"\n")
-        return reader.readline().strip()
-
-
-def outcome(action):
-    try:
-        return action()
-    except OSError as error:
-        return type(error).__name__
-
-
-def echoes(server):
-    return outcome(lambda: server.sendall(b"echo\n") or server.recv(99)) == b"echo\n"
 
 
 def is_refused(host, server):
@@ -70,74 +44,6 @@ def stays_refused(host, server):
 def reaches(host, server, port):
     command = site.command_at(host, f"bash -c 'exec 3<> /dev/tcp/{ip(server)}/{port}; echo echo >&3; read -u 3'")
     return subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == 0
-
-
-def is_local(address):
-    return ask(address, b"local")
-
-
-def both_addresses(address):
-    return ask(address, b"addresses")
-
-
-def refused(address):
-    return [outcome(lambda port=port: connect(address, port).close()) for port in (STOPPED_PORT, 9)]
-
-
-def half_closed(address):
-    with connect(address) as server, server.makefile("rb") as reader:
-        server.sendall(b"count\n" + bytes(5 << 20))
-        server.shutdown(socket.SHUT_WR)
-        return reader.read()
-
-
-def reset_by_server(address):
-    return outcome(lambda: ask(address, b"reset"))
-
-
-def reset_by_client(address):
-    with connect(address) as server:
-        server.sendall(f"hold {address}\n".encode())
-        assert server.recv(99) == b"held\n"
-        server.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    return ask(address, f"end {address}".encode())
-
-
-def slow_reader(address):
-    with connect(address) as server, server.makefile("rb") as reader:
-        server.sendall(b"flood\n")
-        time.sleep(30)
-        return len(reader.read()) == FLOOD_BYTES
-
-
-TABLE = [is_local, both_addresses, refused, half_closed, reset_by_server, reset_by_client, slow_reader]
-
-
-def lost_host():
-    """Returns whether a client, and a server with pending data, learn of it within 25 s. Both set a timeout, as drivers do."""
-    with connect(ip("app0"), timeout=25) as server:
-        server.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 10_000)
-        server.sendall(f"dial {ip('db')}\n".encode())
-        assert server.recv(99) == b"dialled\n"
-        run("switch", "ip link set to-app0 nomaster")
-        began = time.monotonic()
-        try:
-            server.sendall(b"echo\n")
-            with contextlib.suppress(OSError):
-                server.recv(99)
-            client_learns = time.monotonic() - began < 25
-            ask(ip("db"), b"end lost")
-            return client_learns, time.monotonic() - began < 25
-        finally:
-            run("switch", "ip link set to-app0 master hub")
-
-
-def run_table():
-    addresses = [address(host) for host in ("db", "outside") for address in (ip, ip6)]
-    with ThreadPoolExecutor(64) as pool:
-        results = {f"{case.__name__} at {address}": pool.submit(outcome, lambda c=case, a=address: c(a)) for case in TABLE for address in addresses}
-        results["lost_host"] = pool.submit(lost_host)
-    return {name: result.result() for name, result in results.items()}
 
 
 class Site:
@@ -178,6 +84,7 @@ class Site:
 
 def both_runs_of_the_table_agree(mesh):
     assert mesh.without_agents["lost_host"] == (True, True), mesh.without_agents
+    assert mesh.without_agents["outage"] == (True, b"echo\n", *["TimeoutError"] * 3), mesh.without_agents
     with_agents = run_table()
     differences = {name: (result, with_agents[name]) for name, result in mesh.without_agents.items() if with_agents[name] != result}
     assert not differences, f"the results differ: {differences}"
@@ -280,6 +187,20 @@ def a_stopped_agent_keeps_its_host_in_the_mesh(mesh):
         site.install_rules("db", mesh.flags["db"])
         mesh.start_agent("db")
         until(lambda: all(outcome(lambda port=port: ask(ip("db"), b"echo", port)) == b"echo" for port in (PORT, PROXY_PORT)))
+
+
+def connections_wait_for_an_agent_that_is_stopped_and_started(mesh):
+    for _ in range(2):
+        stop(mesh.agents["db"])
+        with contextlib.ExitStack() as stack:
+            try:
+                clients = []
+                for _ in range(8):
+                    clients.append(stack.enter_context(connect(ip("db"))))
+                    time.sleep(0.25)
+            finally:
+                mesh.start_agent("db")
+            assert all(map(echoes, clients))
 
 
 def an_agent_that_reaches_no_node_stays_in_the_mesh(_):
@@ -669,6 +590,7 @@ CASES = [
     a_server_that_has_just_started_can_be_called_back,
     a_killed_agent_resets_its_application,
     a_stopped_agent_keeps_its_host_in_the_mesh,
+    connections_wait_for_an_agent_that_is_stopped_and_started,
     an_agent_that_reaches_no_node_stays_in_the_mesh,
     denied_connections_are_refused_until_they_are_permitted,
     callers_reach_a_host_that_the_nodes_have_no_route_to,

@@ -1,4 +1,4 @@
-//! Finds out whether a pod has become ready, while no node can tell its agent.
+//! Finds out whether a pod is ready, while no node can tell its agent.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,8 +34,9 @@ impl ReadinessProbes {
         Ok(Arc::new(ReadinessProbes { ip, probes: serde_json::from_str(probes)?, state: Mutex::default() }))
     }
 
-    /// Returns whether all of them have passed for their initial delays, because the agent cannot tell when a container has started.
-    pub async fn pass(self: Arc<Self>) -> bool {
+    /// Returns whether all of them pass. Unless the pod `was_ready`, they must have done so for their initial delays, because the agent
+    /// cannot tell when a container has started.
+    pub async fn pass(self: Arc<Self>, was_ready: bool) -> bool {
         let mut state = self.state.lock().await;
         if state.checked_at.is_none_or(|at| at.elapsed() >= RESULT_TTL) {
             let results = futures::future::join_all(self.probes.iter().map(|probe| probe.run(self.ip))).await;
@@ -44,7 +45,7 @@ impl ReadinessProbes {
             *state = ProbeResults { checked_at: Some(now), passing_since };
         }
         let delay = self.probes.iter().map(|probe| probe.initial_delay_seconds).max().unwrap_or(0);
-        state.passing_since.is_some_and(|since| since.elapsed().as_secs() >= delay.into())
+        state.passing_since.is_some_and(|since| was_ready || since.elapsed().as_secs() >= delay.into())
     }
 }
 
@@ -68,13 +69,14 @@ mod tests {
 
         let [first, second] = sockets;
         let first = first.listen(8).unwrap();
-        assert!(!probes.clone().pass().await);
+        assert!(!probes.clone().pass(false).await && !probes.clone().pass(true).await);
         let _second = second.listen(8).unwrap();
         tokio::time::sleep(RESULT_TTL).await;
-        assert!(probes.pass().await);
+        assert!(probes.pass(false).await);
 
         let mut delayed = json!([{"tcpSocket": {"port": first.local_addr().unwrap().port()}}]);
         delayed[0]["initialDelaySeconds"] = 3_600.into();
-        assert!(!ReadinessProbes::new(ip, &delayed.to_string()).unwrap().pass().await);
+        let delayed = ReadinessProbes::new(ip, &delayed.to_string()).unwrap();
+        assert!(!delayed.clone().pass(false).await && delayed.pass(true).await);
     }
 }

@@ -60,17 +60,17 @@ fn tcp(bind: SocketAddr) -> io::Result<TcpListener> {
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The connection is closed if the probes go unanswered for this long.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of probes sent within the timeout.
-const KEEPALIVE_PROBES: u32 = 3;
+/// The fewest probes within the timeout, and the most that Linux accepts.
+const KEEPALIVE_PROBES_MIN: u32 = 3;
+const KEEPALIVE_PROBES_MAX: u32 = 127;
 
 /// TCP keepalive detects a machine that lost power or its network, even if the protocol has no pings.
 fn keepalive(after: Duration, timeout: Duration) -> TcpKeepalive {
     // The range that Linux accepts (tcp(7)).
     let allowed = |time: Duration| time.clamp(Duration::from_secs(1), Duration::from_secs(32_767));
-    TcpKeepalive::new()
-        .with_time(allowed(after))
-        .with_interval(allowed(timeout / KEEPALIVE_PROBES))
-        .with_retries(KEEPALIVE_PROBES)
+    // After an outage, the next probe finds a host that has restarted.
+    let probes = (timeout.div_duration_f64(allowed(after)) as u32).clamp(KEEPALIVE_PROBES_MIN, KEEPALIVE_PROBES_MAX);
+    TcpKeepalive::new().with_time(allowed(after)).with_interval(allowed(timeout / probes)).with_retries(probes)
 }
 
 /// Enables keepalive and disables Nagle's algorithm.
@@ -355,6 +355,7 @@ mod tests {
         for (after, timeout, time, interval) in [
             (KEEPALIVE_IDLE, KEEPALIVE_TIMEOUT, KEEPALIVE_IDLE, seconds(10)),
             (Duration::from_millis(10), Duration::from_millis(10), seconds(1), seconds(1)),
+            (seconds(20), seconds(880), seconds(20), seconds(20)),
             (seconds(604_800), seconds(604_800), seconds(32_767), seconds(32_767)),
         ] {
             tune(&stream, &keepalive(after, timeout)).expect("it is open");

@@ -48,7 +48,7 @@ pub struct PodFlags {
     /// Kubernetes probe to run for each request to /NAME on port 7412. Repeatable.
     #[arg(long = "probe", value_name = "NAME=JSON", requires = "pod_ip")]
     pub probes: Vec<String>,
-    /// List of the Kubernetes probes that a pod which was not ready must pass while no node responds.
+    /// List of the Kubernetes probes that decide whether the pod is ready while no node responds.
     #[arg(long, value_name = "JSON", env = "WEFT_POD_READINESS")]
     pub readiness: Option<String>,
     /// Make the running agent of this pod deregister, and exit.

@@ -21,7 +21,7 @@ pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failu
     let probes = args.pod.readiness.as_deref().map(|probes| ReadinessProbes::new(ip, probes)).transpose();
     let probes = probes.map_err(|error| Failure::invalid(format!("--readiness: {error}")))?;
     Ok(Pod {
-        readiness: probes.map(|probes| -> ReadinessCheck { Arc::new(move || Box::pin(probes.clone().pass())) }),
+        readiness: probes.map(|probes| -> ReadinessCheck { Arc::new(move |was| Box::pin(probes.clone().pass(was))) }),
         listener: super::listen(host, SocketAddr::new(ip, args.listen.port())).await?,
         ips: super::addresses::of_workload(args.listen.ip(), Some(ip)),
         strict: args.strict.then_some(strict),

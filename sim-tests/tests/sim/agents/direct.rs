@@ -321,7 +321,7 @@ fn a_blocked_path_is_relayed_until_it_opens() {
 }
 
 #[test]
-fn both_ends_learn_of_a_lost_host_without_any_node() {
+fn an_outage_fails_only_a_request_that_the_agent_has_acknowledged() {
     run_scenario(secured(773, all_killed(0, 100_000).collect()), |shared| async move {
         let site = Site::start(&shared).await?;
         let shop = site.shop().await?;
@@ -337,10 +337,12 @@ fn both_ends_learn_of_a_lost_host_without_any_node() {
 
         shop.cable.cut(&[INBOUND_PORT]);
         let began = Instant::now();
-        assert!(!echoes(&mut busy).await && idle.io.read_u8().await.is_err());
-        sleep(ms(24_000).saturating_sub(began.elapsed())).await;
+        assert!(!echoes(&mut busy).await);
         assert!(began.elapsed() < ms(25_000), "{:?}", began.elapsed());
-        assert_eq!(site.open_at_server(), 0);
+        sleep(ms(40_000)).await;
+        shop.cable.cut(&[]);
+        keeps_echoing(&mut idle, 5).await;
+        assert_eq!(site.open_at_server(), 1);
         Ok(())
     });
 }

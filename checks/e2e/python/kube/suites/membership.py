@@ -547,6 +547,33 @@ def without_nodes_a_standby_gets_calls_only_after_its_promotion() -> None:
         until(lambda: line("standby.back").startswith(name), 30)
 
 
+def without_nodes_a_demoted_primary_gets_calls_only_as_a_last_resort() -> None:
+    clear()
+    pair = server("pair", readinessProbe=shop.probe(tcpSocket={"port": 9000}))
+    pair["spec"]["replicas"] = 2
+    apply(pair, service("pair", ports=PORTS[2:]), namespace="back")
+    until(lambda: [pod["status"]["phase"] for pod in get("pods -n back --selector app=pair")["items"]] == ["Running"] * 2)
+    primary, standby = (pod["metadata"]["name"] for pod in get("pods -n back --selector app=pair")["items"])
+
+    def set_ready(pod: str, *, is_ready: bool) -> None:
+        command = "httpd -f -p 9000 >/dev/null 2>&1 & echo $! >/dev/shm/pid" if is_ready else "read -r pid </dev/shm/pid; kill $pid"
+        run(f"kubectl exec -n back {pod} -c app -- sh -c '{command}'")
+
+    def only_reaches(pod: str) -> bool:
+        return all(line("pair.back").startswith(pod) for _ in range(4))
+
+    set_ready(primary, is_ready=True)
+    until(lambda: "tcp:pair" in admin("service list") and only_reaches(primary))
+    time.sleep(5)
+    with no_nodes():
+        assert only_reaches(primary)
+        set_ready(primary, is_ready=False)
+        time.sleep(2)
+        assert only_reaches(primary)
+        set_ready(standby, is_ready=True)
+        until(lambda: only_reaches(standby), 30)
+
+
 def a_new_pod_waits_while_weft_is_down() -> None:
     clear()
     deploy(server("outside", "false"), service("outside"))
@@ -581,5 +608,6 @@ CASES = [
     pods_of_release_5_serve_until_a_rollout_replaces_them,
     calls_to_a_cluster_ip_need_no_dns,
     without_nodes_a_standby_gets_calls_only_after_its_promotion,
+    without_nodes_a_demoted_primary_gets_calls_only_as_a_last_resort,
     a_new_pod_waits_while_weft_is_down,
 ]
