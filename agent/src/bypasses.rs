@@ -187,6 +187,13 @@ fn is_between_hosts(SocketPair { local, remote }: &SocketPair) -> bool {
     remote.port() != 0 && remote.ip() != local.ip() && !remote.ip().is_loopback() && !local.ip().is_loopback()
 }
 
+/// Returns the connections that the rules have redirected to one of `ports`. The socket there has the workload's address as its peer.
+fn redirected(table: &SocketTable, ports: &BTreeSet<u16>) -> Vec<SocketPair> {
+    let is_accepted = |pair: &&SocketPair| pair.local.ip().is_loopback() && ports.contains(&pair.local.port());
+    let workloads = BTreeSet::from_iter(table.connections.iter().filter(is_accepted).map(|pair| pair.remote));
+    table.connections.iter().filter(|pair| workloads.contains(&pair.local)).copied().collect()
+}
+
 /// Never returns.
 pub(crate) async fn report_periodically(
     scope: BypassScope,
@@ -213,6 +220,12 @@ pub(crate) async fn report_periodically(
                 .source_ip(SocketAddr::new(remote.ip(), local.port()))
                 .is_ok_and(|ip| ip != remote.ip())
     };
+    // A predecessor carries these until they end.
+    let first = services.nodes.host.run_blocking(socket_table::read).await.unwrap_or_default();
+    let track = |pair: SocketPair| (pair, router.mesh_addresses.track(pair.remote));
+    let mut inherited = BTreeMap::from_iter(redirected(&first, &scope.own_ports).into_iter().map(track));
+    drop(first);
+
     let mut counter = BypassCounter { scope, ..BypassCounter::default() };
     loop {
         let due = Instant::now() + REPORT_INTERVAL;
@@ -231,6 +244,7 @@ pub(crate) async fn report_periodically(
             Ok(table) => table,
             Err(error) => return tracing::warn!(%error, "cannot read the host's sockets, so bypasses are not reported"),
         };
+        inherited = table.connections.iter().filter_map(|pair| inherited.remove_entry(pair)).collect();
         table.connections.retain(is_bypass);
         if counter.scope.is_whole_host {
             counter.node_ips.extend(router.hosts.resolve(NodeHosts::BACKGROUND_TTL).await.iter().map(|(ip, _)| *ip));
@@ -281,6 +295,16 @@ mod tests {
         assert_eq!(take(&mut counter), ["true 10.0.0.3 80 http:web 2", "true 10.0.0.2 22  1", "false 10.0.0.4 443  1"]);
         counter.count(&SocketTable::default(), &[pair(22, 2, 40_000)]);
         assert_eq!(take(&mut counter), ["true 10.0.0.2 22  0"]);
+    }
+
+    #[test]
+    fn finds_the_connections_that_a_predecessor_carries() {
+        let accepted = SocketPair { local: ([127, 0, 0, 1], 7411).into(), remote: ([10, 0, 0, 1], 50_000).into() };
+        let connections = vec![pair(50_000, 2, 80), pair(50_001, 2, 80), accepted];
+        assert_eq!(
+            redirected(&SocketTable { listeners: Vec::new(), connections }, &[7411].into()),
+            [pair(50_000, 2, 80)]
+        );
     }
 
     #[test]

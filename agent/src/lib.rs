@@ -334,6 +334,8 @@ impl Agent {
             scope.own_ports.extend(listeners.iter().map(|listener| listener.local_addr().port()));
             scope.served.extend(offer.ports.iter().map(|port| (port.address.port(), port.service.clone())));
         }
+        let capturing = self.upstreams.iter().filter(|(_, to)| matches!(to, Destination::Original));
+        scope.own_ports.extend(capturing.map(|(listener, _)| listener.local_addr().port()));
         scope.own_ports.extend(self.pod.iter().map(|pod| pod.listener.local_addr().port()));
         scope
     }
