@@ -243,7 +243,7 @@ impl InboundRelay {
         }
         // The host may forward the port to a container. A server that starts just now must not get a connection.
         if let Some((rules, address)) = self.grants.source_rules().zip(port.host_address(&self.host, remote)) {
-            let probed = rules.probe(address).await;
+            let probed = if self.tasks.starts.is_listening(address) { Ok(()) } else { rules.probe(address).await };
             probed.inspect_err(|_| self.tasks.starts.mark_stopped(port.addresses(&self.host, remote)))?;
             self.tasks.starts.mark_started(address.port());
             return confirm(&mut node).await;

@@ -20,6 +20,10 @@ const DELAY_MAX: Duration = Duration::from_millis(800);
 /// Returns the addresses of the host's listening TCP sockets, without blocking.
 pub type ListListeners = fn() -> std::io::Result<Vec<SocketAddr>>;
 
+fn serves(listeners: &[SocketAddr], address: SocketAddr) -> bool {
+    listeners.iter().any(|it| *it == address || (it.ip().is_unspecified() && it.port() == address.port()))
+}
+
 pub(crate) struct ServerStarts {
     host: Arc<dyn Host>,
     list_listeners: Option<ListListeners>,
@@ -48,6 +52,11 @@ impl ServerStarts {
         }
     }
 
+    /// Returns whether the kernel lists a server at `address` at this moment.
+    pub(super) fn is_listening(&self, address: SocketAddr) -> bool {
+        self.list_listeners.is_some_and(|list| list().is_ok_and(|listeners| serves(&listeners, address)))
+    }
+
     /// Connects only if it must, because some servers accept just one connection.
     async fn probe(&self) {
         let addresses: Vec<SocketAddr> = self.stopped.borrow().values().flatten().copied().collect();
@@ -56,9 +65,8 @@ impl ServerStarts {
         }
         let listeners = self.list_listeners.and_then(|list| list().ok());
         for address in addresses {
-            let serves = |it: &SocketAddr| *it == address || (it.ip().is_unspecified() && it.port() == address.port());
             let has_started = match &listeners {
-                Some(listeners) => listeners.iter().any(serves),
+                Some(listeners) => serves(listeners, address),
                 None => matches!(timeout(PROBE_INTERVAL, self.host.connect(address)).await, Ok(Ok(_))),
             };
             if has_started {
