@@ -13,7 +13,7 @@ use weft_tunnel::TunnelRequest;
 use weft_tunnel::messages::{AgentInstance, IdentifiedRequest};
 
 use crate::control::{ControlConnection, Decision, TableUse};
-use crate::direct::{AdmittedStream, DirectConnection, DirectDialer};
+use crate::direct::{AdmittedStream, DirectConnection, DirectDialer, Path};
 use crate::nodes::{NodeDialer, Tunnel, TunnelError};
 
 /// If an instance's host has just been lost, each node would wait for it in turn. The workload believes that it is connected meanwhile.
@@ -72,7 +72,7 @@ impl ServiceDialer {
 
     /// Follows a failure. If the destination is a host whose agent has just stopped, it pauses and returns true.
     pub(crate) async fn pause_for_restart(&self, request: &TunnelRequest) -> bool {
-        let route = self.control.table.borrow().route(&request.destination, &request.name_aliases, NodeLink::Absent);
+        let route = self.route_to_all(request);
         let target =
             route.and_then(|mut route| route.take_next(Choice::default(), NodeLink::Absent, |_| Load::default()));
         let Some(target) = target.filter(|target| target.instance.pod_port == 0) else { return false };
@@ -95,8 +95,28 @@ impl ServiceDialer {
             Some((mut route, used)) if used.link == NodeLink::Absent => {
                 self.try_targets(request, &mut route, NodeLink::Absent, true).await.is_none()
             }
-            _ => self.control.would_fail(request).await,
+            _ => {
+                self.control.would_fail(request).await || self.is_silent(request, &[Path::Direct, Path::Relayed]).await
+            }
         }
+    }
+
+    /// Returns whether no host of a destination responds on any of `paths`. Nodes cannot tell, because it may be cut off only from them.
+    pub(crate) async fn is_silent(&self, request: &TunnelRequest, paths: &[Path]) -> bool {
+        let Some(mut route) = self.route_to_all(request) else { return false };
+        while let Some(target) = route.take_next(Choice::default(), NodeLink::Absent, |it| self.direct.load(it)) {
+            for path in paths {
+                if !Box::pin(self.direct.is_silent(&target, *path)).await {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    /// Includes the instances that are down.
+    fn route_to_all(&self, request: &TunnelRequest) -> Option<Route> {
+        self.control.table.borrow().route(&request.destination, &request.name_aliases, NodeLink::Absent)
     }
 
     fn route(&self, request: &TunnelRequest) -> Option<(Route, TableUse)> {

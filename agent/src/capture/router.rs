@@ -120,9 +120,8 @@ impl CaptureRouter {
                             return self.services.open(&request).await.map(Some);
                         }
                     }
-                    (Err(error), Some(rules)) if !error.concerns_service() => {
-                        rules.refuse_if_failing(address, request).await;
-                    }
+                    (Err(TunnelError::ServiceFailed(_)), Some(rules)) => rules.refuse_if_silent(address, request),
+                    (Err(_), Some(rules)) => rules.refuse_if_failing(address, request).await,
                     _ => {}
                 }
                 result.map(Some)

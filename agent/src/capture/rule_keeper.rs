@@ -16,6 +16,7 @@ use super::redirection::Redirection;
 use super::{CaptureRules, NodeHosts, RulesState, RulesUpdate};
 use crate::bypasses::MeshAddresses;
 use crate::control::Captured;
+use crate::direct::Path;
 use crate::services::ServiceDialer;
 
 /// The interval between checks for new rules, and for names that resolve differently.
@@ -133,6 +134,16 @@ impl RuleKeeper {
         if self.services.would_fail(&request).await {
             self.refuse(address, request);
         }
+    }
+
+    /// Follows a connection that no node could relay. A load balancer's health checks would otherwise keep passing for a lost host.
+    pub(super) fn refuse_if_silent(self: &Arc<Self>, address: SocketAddr, request: TunnelRequest) {
+        let keeper = self.clone();
+        self.tasks.spawn("probe", async move {
+            if keeper.services.is_silent(&request, &[Path::Direct]).await {
+                keeper.refuse(address, request);
+            }
+        });
     }
 
     async fn follow_names(self: Arc<Self>) {

@@ -21,6 +21,7 @@ use crate::control::Supervised;
 use crate::heartbeats::{HostWatch, Side};
 use crate::nodes::NodeDialer;
 use crate::socket::PlainSocket;
+pub(crate) use server::Path;
 use server::{PeerStream, ServerAgent};
 
 /// How long an unused agent's TLS sessions, and the state of the path to it, are kept.
@@ -108,6 +109,14 @@ impl DirectDialer {
     pub(crate) async fn lacks_agent(&self, target: &Target) -> bool {
         match self.server(&target.instance, target.dialled_ip, &target.endpoint.fingerprint) {
             Ok(server) => server.refuses_connections().await,
+            Err(_) => false,
+        }
+    }
+
+    /// Returns whether a target's host does not respond on a path.
+    pub(crate) async fn is_silent(&self, target: &Target, path: Path) -> bool {
+        match self.server(&target.instance, target.dialled_ip, &target.endpoint.fingerprint) {
+            Ok(server) => server.is_silent(path).await,
             Err(_) => false,
         }
     }

@@ -44,7 +44,7 @@ const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const TLS_SESSIONS_MAX: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Path {
+pub(crate) enum Path {
     Direct,
     Relayed,
 }
@@ -204,6 +204,13 @@ impl ServerAgent {
     pub(super) async fn refuses_connections(&self) -> bool {
         let dialled = timeout(REFUSAL_TIMEOUT, self.dial()).await;
         matches!(dialled, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
+    pub(super) async fn is_silent(&self, path: Path) -> bool {
+        match path {
+            Path::Direct => self.dial().await.is_err_and(|error| error.kind() != io::ErrorKind::ConnectionRefused),
+            Path::Relayed => self.connect_relayed(true).await.is_err(),
+        }
     }
 
     async fn connect_directly(&self) -> io::Result<PeerStream> {

@@ -15,7 +15,7 @@ import agents_site as site
 from agents_site import NODES, admin, healthy, ip, run, start, stop, until
 from cases import run_cases
 from transparency_app import PORT, PROXY_PORT, STOPPED_PORT
-from transparency_table import ask, connect, echoes, ip6, outcome, run_table
+from transparency_table import ask, connect, echoes, ip6, outcome, run_table, unplugged
 
 APP = f"{sys.executable} -B {Path(__file__).with_name('transparency_app.py')}"
 # `app0` is unplugged. `outside` never gets an agent.
@@ -201,6 +201,20 @@ def connections_wait_for_an_agent_that_is_stopped_and_started(mesh):
             finally:
                 mesh.start_agent("db")
             assert all(map(echoes, clients))
+
+
+def a_tcp_check_fails_while_a_host_is_silent(_):
+    def passes():
+        return outcome(lambda: connect(ip("app0"), timeout=2).close()) is None
+
+    until(passes)
+    with unplugged("app0"):
+        until(lambda: not passes(), 30)
+        # Longer than a probe of both paths.
+        for _ in range(20):
+            time.sleep(1)
+            assert not passes()
+    until(lambda: reaches("front", "app0", PORT), 30)
 
 
 def an_agent_that_reaches_no_node_stays_in_the_mesh(_):
@@ -591,6 +605,7 @@ CASES = [
     a_killed_agent_resets_its_application,
     a_stopped_agent_keeps_its_host_in_the_mesh,
     connections_wait_for_an_agent_that_is_stopped_and_started,
+    a_tcp_check_fails_while_a_host_is_silent,
     an_agent_that_reaches_no_node_stays_in_the_mesh,
     denied_connections_are_refused_until_they_are_permitted,
     callers_reach_a_host_that_the_nodes_have_no_route_to,
