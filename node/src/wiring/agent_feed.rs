@@ -85,8 +85,18 @@ impl AgentFeed {
     /// Returns whether a node without a majority may serve an agent whose table has `version`.
     pub(super) fn has_last_known_rules(&self, view: &ClusterView, version: TableVersion) -> bool {
         let follows_kubernetes = self.private_copies.borrow().is_some();
-        !view.is_registry_stale()
-            && self.evidence.lock().admits(version_of(&view.registry), version, follows_kubernetes)
+        let evidence = &mut *self.evidence.lock();
+        let was_refuted = *evidence == Evidence::Refuted;
+        let own = version_of(&view.registry);
+        let admits = !view.is_registry_stale() && evidence.admits(own, version, follows_kubernetes);
+        if *evidence == Evidence::Refuted && !was_refuted {
+            tracing::warn!(
+                own = own.index,
+                agent = version.index,
+                "this node has missed changes that an agent knows, so it serves no agents; start another node"
+            );
+        }
+        admits
     }
 
     /// Records the version of the table with which an authenticated agent has arrived.
