@@ -2,6 +2,8 @@
 //!
 //! A socket filter would need a privilege. A minimum TTL that no packet has needs none.
 
+#![allow(clippy::disallowed_types, reason = "this module implements the I/O abstraction")]
+
 use std::any::Any;
 use std::io;
 

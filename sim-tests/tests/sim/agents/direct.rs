@@ -16,6 +16,8 @@ use crate::scenarios::{random, settings};
 /// Makes the server send [`FLOOD_BYTES`] bytes.
 const FLOOD: u8 = 1;
 const FLOOD_BYTES: usize = 4 << 20;
+/// Gets no response.
+const IGNORED: u8 = 2;
 
 /// A connection as the server has seen it.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,7 +40,7 @@ async fn serve(mut io: Box<dyn weft_host::Io>, visits: Visits) -> std::io::Resul
     let number = visits.lock().unwrap().len();
     visits.lock().unwrap().push(Visit { principal: String::from_utf8_lossy(principal).into(), is_open: true });
     while let Ok(byte) = io.read_u8().await {
-        if io.write_all(&vec![byte; if byte == FLOOD { FLOOD_BYTES } else { 1 }]).await.is_err() {
+        if byte != IGNORED && io.write_all(&vec![byte; if byte == FLOOD { FLOOD_BYTES } else { 1 }]).await.is_err() {
             break;
         }
     }
@@ -335,9 +337,12 @@ fn an_outage_fails_only_a_request_that_the_agent_has_acknowledged() {
         shop.cable.cut(&[]);
         keeps_echoing(&mut busy, 10).await;
 
+        // A cut cable blocks writes, which a kernel would buffer.
+        busy.io.write_u8(IGNORED).await?;
+        sleep(ms(200)).await;
         shop.cable.cut(&[INBOUND_PORT]);
         let began = Instant::now();
-        assert!(!echoes(&mut busy).await);
+        assert!(timeout(ms(30_000), busy.io.read_u8()).await?.is_err());
         assert!(began.elapsed() < ms(25_000), "{:?}", began.elapsed());
         sleep(ms(40_000)).await;
         shop.cable.cut(&[]);
