@@ -18,7 +18,9 @@ pub struct Inject {
     pub image: Option<String>,
     /// Addresses at which pods reach the nodes, separated by commas.
     #[arg(long, value_name = "ADDR", env = "WEFT_AGENT_SERVER", value_delimiter = ',', value_parser = parse_server)]
-    #[arg(default_value = "https://weft.bus.svc:7400")]
+    // The Service has only ready nodes, so one without a majority is reachable only by its own name.
+    #[arg(default_value = "https://weft.bus.svc:7400,https://weft-0.weft-nodes.bus.svc:7400,\
+        https://weft-1.weft-nodes.bus.svc:7400,https://weft-2.weft-nodes.bus.svc:7400")]
     pub agent_server: Vec<String>,
     /// Keep accepting direct connections, for clients that have no agent yet.
     #[arg(long)]
