@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use weft_cluster_base::Feature;
-use weft_cluster_registry::access::SERVICE_ACCOUNT;
+use weft_cluster_registry::access::{SERVICE_ACCOUNT, lists_service};
 use weft_cluster_registry::registry::{State, names};
 use weft_declarative::{ServiceConfig, nearest_key};
 use weft_proto::internal::v1::PutInstance;
@@ -95,6 +95,7 @@ impl<'a> ServiceOffer<'a> {
             ..ServiceConfig::default()
         };
         let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
+        let is_listed = |name: &str| registry.roles().any(|role| lists_service(role, namespace, name));
         let offer = |names: Vec<String>, port: &ServicePort| {
             // An alias selects one service, and nodes must be able to read what clients send to it.
             let is_aliased = names.len() == 1 && !tls;
@@ -110,7 +111,7 @@ impl<'a> ServiceOffer<'a> {
                 number: port.port,
                 target_port: target_of(port),
                 follows_other_service: false,
-                port_names: if has_agents { registered.tcp_names(name, port) } else { Vec::new() },
+                port_names: if has_agents { registered.tcp_names(name, port, is_listed) } else { Vec::new() },
                 settings: Vec::new(),
             }
         };

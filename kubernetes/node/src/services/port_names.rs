@@ -1,11 +1,12 @@
 //! Names the ports of a Service that no annotation names. Roles refer to these names, so no edit may move one to another port.
 //!
 //! A port is `tcp:store.80`, unless it got the short name `tcp:store` when its Service joined the mesh. While a role lists a short name, it
-//! stays reserved for its port, also after its Service is gone.
+//! stays reserved for its port, also after its Service is gone. Both forms follow a port to a new number.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_registry::registry::{State, names};
+use weft_proto::internal::v1::ServiceDeclaration;
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
@@ -15,7 +16,9 @@ use crate::objects::{ServicePort, text};
 #[derive(Default)]
 pub(super) struct PortNames<'a> {
     numbers: BTreeMap<&'a str, Option<i32>>,
-    targets: BTreeMap<&'a str, &'a str>,
+    declarations: BTreeMap<&'a str, &'a ServiceDeclaration>,
+    /// The numbers that no port has any more, after the number that their port has now.
+    former_numbers: BTreeSet<(i32, i32)>,
     /// False if the names are only reserved.
     is_in_mesh: bool,
 }
@@ -42,19 +45,25 @@ impl<'a> PortNames<'a> {
             let own = all.entry(origin).or_default();
             own.is_in_mesh |= !declaration.origins.is_empty();
             own.numbers.insert(&record.name, port);
-            own.targets.insert(&record.name, &declaration.target_port);
+            own.declarations.insert(&record.name, declaration);
         }
         all
     }
 
-    /// Passes a short name whose number is gone to the only port that leads to the same port of the pods.
+    /// Passes the names of a number that is gone to the only port that leads to the same port of the pods.
     pub(super) fn follow_renumbering(&mut self, ports: &[ServicePort]) {
-        for (name, number) in self.numbers.iter_mut().filter(|(name, _)| !is_numbered(name)) {
-            let successors = Vec::from_iter(ports.iter().filter(|port| target_of(port) == self.targets[name]));
-            if let [successor] = successors[..]
-                && ports.iter().all(|port| Some(port.port) != *number)
-            {
-                *number = Some(successor.port);
+        let is_gone = |number: &i32| ports.iter().all(|port| port.port != *number);
+        for (name, number) in &mut self.numbers {
+            let Some(old) = *number else { continue };
+            let ServiceDeclaration { target_port, port_names, .. } = self.declarations[name];
+            let now = match Vec::from_iter(ports.iter().filter(|port| target_of(port) == *target_port))[..] {
+                [successor] if is_gone(&old) => successor.port,
+                _ => old,
+            };
+            let earlier = port_names.iter().filter_map(|name| name.rsplit_once('.')?.1.parse().ok());
+            self.former_numbers.extend(earlier.chain([old]).filter(is_gone).map(|former| (now, former)));
+            if !is_numbered(name) {
+                *number = Some(now);
             }
         }
     }
@@ -66,10 +75,13 @@ impl<'a> PortNames<'a> {
         self.numbers.iter().find(is_port).map(|(name, _)| *name)
     }
 
-    /// Returns the names of a port as a TCP service: the one with its number, and the short one if it has that.
-    pub(super) fn tcp_names(&self, service: &str, port: &ServicePort) -> Vec<String> {
+    /// Returns the names of a port as a TCP service: the one with its number, those with former numbers that a role lists, and the short
+    /// one if it has that.
+    pub(super) fn tcp_names(&self, service: &str, port: &ServicePort, is_listed: impl Fn(&str) -> bool) -> Vec<String> {
         let short = format!("{}{service}", names::TCP);
         let mut names = vec![format!("{short}.{}", port.port)];
+        let former = self.former_numbers.iter().filter(|(now, _)| *now == port.port);
+        names.extend(former.map(|(_, number)| format!("{short}.{number}")).filter(|name| is_listed(name)));
         if self.numbers.get(short.as_str()) == Some(&Some(port.port)) {
             names.push(short);
         }

@@ -390,8 +390,8 @@ fn a_role_with_methods_locks_out_no_caller_of_a_closed_tcp_port() {
 fn a_role_keeps_its_port_through_every_change_of_the_service() {
     use weft_cluster_registry::access::lists_service;
     use weft_proto::v1::{Permission, Role};
-    // Each version of the Service lists its ports. `=` annotates one as HTTP and `+` as TCP, and `-` deletes the Service. Port 70 leads to the
-    // pods' port 80.
+    // Each version of the Service lists its ports. `=` annotates one as HTTP and `+` as TCP, and `-` deletes the Service. Lower ports lead to
+    // the pods' port 80.
     for (called, versions, expected) in [
         ("tcp:cart", "80, -, 90", ""),
         ("tcp:cart", "80, -, 90 80", "80"),
@@ -405,6 +405,11 @@ fn a_role_keeps_its_port_through_every_change_of_the_service() {
         ("tcp:cart", "80, 70 80", "80"),
         ("tcp:cart.80", "80", "80"),
         ("tcp:cart.80", "80, -, 90 80=", "80"),
+        ("tcp:cart.80", "80, 70", "70"),
+        ("tcp:cart.80", "90 80, 90 70", "70"),
+        ("tcp:cart.80", "90 80, 90 60, 70 90", "70"),
+        ("tcp:cart.80", "90 80, 90 70, 90 70 80", "80"),
+        ("tcp:cart.90", "90 80, 70", ""),
     ] {
         let role = Role {
             name: "caller".into(),
