@@ -18,5 +18,5 @@ pub use directory::{Directory, NetworkCheck, PodClass, Subscriber, has_service_a
 pub use evidence::Evidence;
 pub use route::{Choice, Load, NodeLink, Route, Target};
 pub use sections::Sections;
-pub use table::{Table, TableFeed, is_behind, version_of};
+pub use table::{RulesVersion, Table, TableFeed, is_behind, version_of};
 pub use weft_cluster_registry::registry::ADDRESSES_KEY;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,10 +11,24 @@ use weft_proto::internal::v1::{SignedIdentity, TableChange, TableVersion};
 
 use crate::keys;
 
-/// Returns the version of the tables that are derived from a registry.
+/// Returns a registry's position.
 pub fn version_of(registry: &State) -> TableVersion {
     let (term, index) = registry.applied().map_or((0, 0), |at| (at.term, at.index));
     TableVersion { cluster_id: registry.cluster_id(), term, index }
+}
+
+/// Finds the last change of the rules in the registries that a node has had. Later entries, such as those that follow a node's stop,
+/// must not keep agents from a node that has missed only them.
+#[derive(Debug, Default)]
+pub struct RulesVersion(Option<(Arc<State>, TableVersion)>);
+
+impl RulesVersion {
+    /// Takes the next registry, and returns the version of its tables.
+    pub fn advance(&mut self, registry: &Arc<State>) -> TableVersion {
+        let unchanged = self.0.take().filter(|(last, _)| registry.has_rules_of(last));
+        let version = unchanged.map_or_else(|| version_of(registry), |(_, version)| version);
+        self.0.insert((registry.clone(), version)).1
+    }
 }
 
 /// Returns whether `version` may lack a revocation that `other` has. Another cluster, such as a standby, is never behind.
@@ -43,7 +58,7 @@ impl Table {
         TableChange { put, version: Some(self.version), ..TableChange::default() }
     }
 
-    /// Returns the registry's position that the table reflects.
+    /// Returns the position that a node must have reached to have the table's rules.
     pub fn version(&self) -> TableVersion {
         self.version
     }
@@ -105,7 +120,7 @@ impl Default for TableFeed {
 impl TableFeed {
     /// Takes a message, and returns whether `table` is now the node's. That waits until the node is not behind it.
     pub fn receive(&mut self, change: TableChange, table: &mut Table) -> bool {
-        let continues = change.continues;
+        let (continues, applied) = (change.continues, change.applied);
         match &mut self.staged {
             Some(staged) => staged.apply(change),
             None => self.incomplete.push(change),
@@ -116,7 +131,8 @@ impl TableFeed {
         for change in self.incomplete.drain(..) {
             table.apply(change);
         }
-        if let Some(staged) = self.staged.take_if(|staged| !is_behind(staged.version, table.version)) {
+        let has_rules = |staged: &mut Table| !is_behind(applied.unwrap_or(staged.version), table.version);
+        if let Some(staged) = self.staged.take_if(has_rules) {
             *table = staged;
         }
         self.staged.is_none()

@@ -190,6 +190,37 @@ fn a_denied_caller_is_never_admitted() {
 }
 
 #[test]
+fn a_node_may_have_missed_only_the_health_of_instances() {
+    type Edit = fn(&mut RegistryState);
+    let edits: [(Edit, bool); 7] = [
+        (|state| (state.instances[0].home, state.instances[0].healthy) = (0, false), true),
+        (|state| state.nodes[0].generation += 1, true),
+        (|state| state.grants.clear(), false),
+        (|state| drop(state.roles.remove(0)), false),
+        (|state| state.instances.push(instance(2, DB)), false),
+        (|state| state.instances[0].tls_ca_pem.clear(), false),
+        (|state| state.services[0].policies.clear(), false),
+    ];
+    for (number, (edit, is_accepted)) in edits.into_iter().enumerate() {
+        let at = |index| Some(weft_proto::internal::v1::LogId { term: 1, index });
+        let mut state = RegistryState { applied: at(1), ..registry(1) };
+        let older = Arc::new(State::from_proto(state.clone()).expect("a good state"));
+        edit(&mut state);
+        state.applied = at(2);
+        let newer = Arc::new(State::from_proto(state).expect("a good state"));
+
+        let mut versions = RulesVersion::default();
+        let [at_lagging_node, at_other] = [&older, &newer].map(|registry| TableChange {
+            version: Some(versions.advance(registry)),
+            applied: Some(version_of(registry)),
+            ..TableChange::default()
+        });
+        let mut table = Table::from_change(at_other);
+        assert_eq!(TableFeed::default().receive(at_lagging_node, &mut table), is_accepted, "edit {number}");
+    }
+}
+
+#[test]
 fn changes_lead_to_the_same_table_as_a_new_connection() {
     let caller = certified("alice");
     let mut rng = SeededRng::new(1);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use weft_cluster_agent::{Directory, Evidence, version_of};
+use weft_cluster_agent::{Directory, Evidence, RulesVersion, version_of};
 use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::State;
@@ -115,21 +115,27 @@ impl AgentFeed {
         };
         let mut policy_changes = policies.as_ref().map_or_else(|| watch::channel(()).1, |policies| policies.changes());
         let following = async {
+            let mut versions = RulesVersion::default();
             loop {
-                if self.captured.is_closed() && self.tables.is_closed() {
-                    self.captured.send_replace(None);
-                    self.tables.send_replace(None);
-                    self.subscribed.notified().await;
-                }
                 let view = views.borrow_and_update().clone();
+                let version = versions.advance(&view.registry);
                 policy_changes.mark_unchanged();
                 let private_copy = private_copies.borrow_and_update().clone();
-                self.publish(&view, private_copy, policies.as_deref());
+                let is_idle = self.captured.is_closed() && self.tables.is_closed();
+                if is_idle {
+                    self.captured.send_replace(None);
+                    self.tables.send_replace(None);
+                } else {
+                    self.publish(&view, version, private_copy, policies.as_deref());
+                }
 
-                tokio::time::sleep(PAUSE).await;
+                if !is_idle {
+                    tokio::time::sleep(PAUSE).await;
+                }
                 let changed = async { views.wait_for(|next| differs(&view, next)).await.is_ok() };
                 tokio::select! {
                     biased;
+                    () = self.subscribed.notified(), if is_idle => {}
                     is_running = changed => if !is_running { return },
                     Ok(()) = private_copies.changed() => {}
                     Ok(()) = policy_changes.changed() => {}
@@ -143,9 +149,16 @@ impl AgentFeed {
         }
     }
 
-    fn publish(&self, view: &Arc<ClusterView>, private_copy: Option<Arc<State>>, policies: Option<&NetworkPolicies>) {
+    fn publish(
+        &self,
+        view: &Arc<ClusterView>,
+        version: TableVersion,
+        private_copy: Option<Arc<State>>,
+        policies: Option<&NetworkPolicies>,
+    ) {
         let state = TableChange {
-            version: Some(version_of(&view.registry)),
+            version: Some(version),
+            applied: Some(version_of(&view.registry)),
             is_isolated: !is_current(view),
             unreachable_nodes: unreachable_nodes(view)
                 .map(|node| (node.name.clone(), node.client_address.clone()))

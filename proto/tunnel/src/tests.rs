@@ -221,6 +221,7 @@ fn tables_and_saved_states_keep_their_bytes() {
             version,
             is_isolated: true,
             unreachable_nodes: [("n".into(), "a".into())].into(),
+            applied: None,
         }),
     };
     let request =

@@ -41,6 +41,7 @@ mod recover;
 mod release_1;
 mod reserves;
 mod restored_topics;
+mod rules;
 mod saved_tokens;
 mod schedules;
 mod schemas;

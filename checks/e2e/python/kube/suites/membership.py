@@ -574,6 +574,21 @@ def without_nodes_a_demoted_primary_gets_calls_only_as_a_last_resort() -> None:
         until(lambda: only_reaches(standby), 30)
 
 
+def one_restarted_node_admits_new_pods() -> None:
+    clear()
+    deploy(server("cart"), service("cart"))
+    await_mesh("cart.back")
+    # The other two go on to record that the first has stopped.
+    run("kubectl patch statefulset weft -n bus --type merge --patch '{\"spec\": {\"ordinals\": {\"start\": 1}, \"replicas\": 2}}'")
+    until(lambda: attempt("kubectl get pod weft-0 -n bus").returncode != 0, 180)
+    time.sleep(20)
+    with no_nodes():
+        run("kubectl patch statefulset weft -n bus --type merge --patch '{\"spec\": {\"ordinals\": {\"start\": 0}, \"replicas\": 1}}'")
+        until(lambda: attempt("kubectl run late -n back --image none --dry-run=server").returncode == 0, 90)
+        apply(server("late"), service("late"), namespace="back")
+        until(lambda: line("late.back").startswith("late-"), 90)
+
+
 def a_new_pod_waits_while_weft_is_down() -> None:
     clear()
     deploy(server("outside", "false"), service("outside"))
@@ -609,5 +624,6 @@ CASES = [
     calls_to_a_cluster_ip_need_no_dns,
     without_nodes_a_standby_gets_calls_only_after_its_promotion,
     without_nodes_a_demoted_primary_gets_calls_only_as_a_last_resort,
+    one_restarted_node_admits_new_pods,
     a_new_pod_waits_while_weft_is_down,
 ]
