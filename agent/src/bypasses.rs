@@ -231,8 +231,8 @@ pub(crate) async fn report_periodically(
         let due = Instant::now() + REPORT_INTERVAL;
         let mut closed = Vec::new();
         while let Ok(Some(pair)) = timeout_at(due, closed_sockets.recv()).await {
-            if let Some(rules) = router.rules.as_ref().filter(|_| !is_to_own_server(&pair)) {
-                rules.count_refusal(pair.remote);
+            if router.rules.is_some() && !is_to_own_server(&pair) {
+                router.gates.count_refusal(pair.remote);
             }
             if closed.len() < SOCKETS_MAX && (is_bypass(&pair) || is_reset_bypass(&pair)) {
                 closed.push(pair);

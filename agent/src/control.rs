@@ -26,6 +26,7 @@ use weft_tunnel::{TunnelRequest, TunnelResponse};
 
 use crate::cut_off::CutOffNodes;
 use crate::nodes::{NodeDialer, RESPONSE_TIMEOUT, TunnelError};
+use crate::services::IfUnknown;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a control connection has ended, in case nodes keep closing it.
@@ -251,9 +252,10 @@ impl ControlConnection {
     }
 
     /// Returns whether a connection would fail now, because its destination is down, the caller is denied, or no node responds.
-    pub(crate) async fn would_fail(&self, destination: &TunnelRequest) -> bool {
-        use ErrorCode::{NoInstance, PermissionDenied, Unauthenticated};
+    pub(crate) async fn would_fail(&self, destination: &TunnelRequest, if_unknown: IfUnknown) -> bool {
+        use ErrorCode::{NoInstance, PermissionDenied, Unauthenticated, UnknownService};
         match self.probe(destination).await {
+            Some(Err(UnknownService)) => if_unknown == IfUnknown::Fails,
             Some(result) => matches!(result, Err(NoInstance | PermissionDenied | Unauthenticated)),
             None => !self.is_declined.load(Ordering::Relaxed),
         }

@@ -10,6 +10,7 @@ mod capture;
 mod control;
 mod cut_off;
 mod direct;
+mod gate;
 mod heartbeats;
 mod inbound;
 mod liveness;
@@ -25,6 +26,7 @@ mod state;
 mod tunnel;
 mod weak_map;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +39,7 @@ use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Connectio
 use weft_sdk::{Client, HealthCheck, Registration, Tls};
 
 pub use capture::{CaptureRules, RulesState, RulesUpdate, UpdateError};
+pub use gate::{Admission, Entrance};
 pub use inbound::{FLIPPED_PORT_BIT, ListListeners, SourceRules};
 pub use outbound::Destination;
 pub use pod::{Pod, ReadinessCheck, StrictPorts};
@@ -48,6 +51,7 @@ use bypasses::{BypassScope, MeshAddresses};
 use capture::{CaptureRouter, NodeHosts, RuleKeeper};
 use control::ControlConnection;
 use direct::DirectDialer;
+use gate::Gates;
 use inbound::{CallerDialer, Grants, InboundRelay, ServerStarts, WorkloadPorts};
 use nodes::NodeDialer;
 use services::ServiceDialer;
@@ -90,7 +94,9 @@ pub struct Agent {
 #[derive(Default)]
 pub struct Platform {
     /// The packet rules of transparent mode. Without them, the agent assumes that all connections are redirected.
-    pub rules: Option<Box<dyn CaptureRules>>,
+    pub rules: Option<Arc<dyn CaptureRules>>,
+    /// The entrances of the listeners with fixed destinations, by address. Without one, a listener accepts every connection.
+    pub entrances: BTreeMap<SocketAddr, Entrance>,
     /// The packet rules with which TCP servers see their callers' addresses.
     pub source_rules: Option<Box<dyn SourceRules>>,
     /// Whether redirected connections must not leave the mesh.
@@ -290,16 +296,16 @@ impl Agent {
         let services = Arc::new(ServiceDialer { nodes, control, direct, history: Default::default() });
 
         let hosts = Arc::new(NodeHosts::new(services.nodes.clone(), self.servers.clone()));
-        let router =
-            Arc::new(CaptureRouter {
-                services: services.clone(),
-                rules: self.platform.rules.take().map(|rules| {
-                    RuleKeeper::start(rules, services.clone(), hosts.clone(), mesh_addresses.clone(), all)
-                }),
-                hosts,
-                closes_destinations: self.platform.closes_destinations,
-                mesh_addresses,
-            });
+        let rules = self.platform.rules.take();
+        let gates = Arc::new(Gates::new(services.clone(), rules.clone(), mesh_addresses.clone(), all.clone()));
+        let router = Arc::new(CaptureRouter {
+            services: services.clone(),
+            rules: rules.map(|rules| RuleKeeper::start(rules, services.clone(), hosts.clone(), gates.clone(), all)),
+            hosts,
+            gates,
+            closes_destinations: self.platform.closes_destinations,
+            mesh_addresses,
+        });
         if let Some(closed) = self.platform.closed_sockets.take() {
             let reporting = bypasses::report_periodically(self.bypass_scope(), closed, router.clone());
             // A successor's connections would look like bypasses.
@@ -315,6 +321,7 @@ impl Agent {
                 starts: tasks.starts.clone(),
                 address,
                 destination,
+                gate: router.gates.of_listener(address, self.platform.entrances.remove(&address)),
             });
             let connections = tasks.connections.clone();
             tasks.accept(listener, UPSTREAM_LIMITS, move |connection, permit| {

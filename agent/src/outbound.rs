@@ -1,30 +1,29 @@
 //! Carries a connection of the workload to its destination.
 
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::time::{Instant, sleep};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use weft_common::Backoff;
 use weft_host::{Connection, ConnectionPermit};
 use weft_tunnel::TunnelRequest;
 
-use crate::capture::CaptureRouter;
+use crate::capture::{CaptureRouter, OwnPort};
+use crate::gate::Gate;
 use crate::inbound::ServerStarts;
 use crate::nodes::TunnelError;
-use crate::services::{MeshConnection, ServiceDialer};
+use crate::services::{MeshConnection, ServiceDialer, is_own_api};
 use crate::socket::PlainSocket;
 
-/// A failure that takes this long means that a host is silent. Without an agent, `connect` would still be waiting.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
-/// How long Linux keeps trying to connect.
-const DELIVERY_TIME_MAX: Duration = Duration::from_secs(127);
-const DELIVERY_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(8));
-/// The most data of a closed connection that waits for its server.
-const UNDELIVERED_BYTES_MAX: u64 = 64 << 10;
+/// How long a connection waits for a server that is down. Its client would have tried again after a refusal.
+const START_WAIT: Duration = Duration::from_secs(1);
+/// How long it waits if a reset would lose its data. Linux keeps trying to connect for as long.
+const WAIT_MAX: Duration = Duration::from_secs(127);
+const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(8));
 
 /// Where the connections of a listener go.
 #[derive(Clone, Debug)]
@@ -43,6 +42,21 @@ pub(crate) struct Upstream {
     pub(crate) starts: Arc<ServerStarts>,
     pub(crate) address: SocketAddr,
     pub(crate) destination: Destination,
+    /// The gate of a fixed destination.
+    pub(crate) gate: Arc<Gate>,
+}
+
+/// Where one connection goes.
+enum Way {
+    Mesh(MeshConnection),
+    OwnPort(OwnPort),
+    Outside,
+}
+
+struct Failure {
+    error: TunnelError,
+    /// Whether no host of the destination responds. Without an agent, `connect` would still be waiting.
+    is_silent: bool,
 }
 
 type WorkloadStream<'a> = BufReader<&'a PlainSocket>;
@@ -59,7 +73,6 @@ impl Upstream {
         let socket = PlainSocket::new(io);
         // The buffer serves only to look at the first byte. Larger reads bypass it.
         let mut workload = BufReader::with_capacity(1, &socket);
-        let began = Instant::now();
         let ended = match Box::pin(self.open(&mut workload, remote)).await {
             Ok(Some(MeshConnection::Direct(connection))) => connection.relay(&socket, workload).await,
             Ok(Some(MeshConnection::Tunnel(tunnel))) => {
@@ -74,12 +87,9 @@ impl Upstream {
                 }
                 self.relay_directly(workload, remote).await
             }
-            Err(error) => match Box::pin(self.deliver_later(workload, remote, began, error)).await {
-                Ok(ended) => ended,
-                Err(error) => {
-                    return tracing::warn!(destination, %error, "cannot open a tunnel; closing the workload's connection");
-                }
-            },
+            Err(error) => {
+                return tracing::warn!(destination, %error, "cannot open a tunnel; closing the workload's connection");
+            }
         };
         match ended {
             Ok(()) => socket.close(),
@@ -87,60 +97,118 @@ impl Upstream {
         }
     }
 
-    /// Keeps trying for a workload that has written its data and closed the connection, because no error would reach it.
-    async fn deliver_later(
-        &self,
-        mut workload: WorkloadStream<'_>,
-        remote: SocketAddr,
-        began: Instant,
-        mut error: TunnelError,
-    ) -> Result<io::Result<()>, TunnelError> {
-        let mut data = Vec::new();
-        let read = (&mut workload).take(UNDELIVERED_BYTES_MAX + 1).read_to_end(&mut data).now_or_never();
-        let has_finished = matches!(read, Some(Ok(bytes)) if (1..=UNDELIVERED_BYTES_MAX).contains(&(bytes as u64)));
-        if !has_finished || began.elapsed() < SILENCE_MIN {
-            return Err(error);
-        }
-        let socket = *workload.get_ref();
-        let mut failures = 0;
-        while !error.is_rejection() && began.elapsed() < DELIVERY_TIME_MAX {
-            sleep(DELIVERY_BACKOFF.pause(failures, 1.0)).await;
-            failures += 1;
-            let replayed = tokio::io::join(&data[..], &mut workload);
-            match self.open(&mut &data[..], remote).await {
-                Ok(Some(MeshConnection::Direct(connection))) => return Ok(connection.relay(socket, replayed).await),
-                Ok(Some(MeshConnection::Tunnel(tunnel))) => return Ok(tunnel.relay(replayed).await),
-                Ok(None) => break,
-                Err(next) => error = next,
-            }
-        }
-        Err(error)
-    }
-
     /// Opens a connection through the mesh, or returns `None` if the workload's connection leaves it.
     async fn open(
         &self,
-        workload: &mut (impl AsyncBufRead + Unpin),
+        workload: &mut WorkloadStream<'_>,
         remote: SocketAddr,
     ) -> Result<Option<MeshConnection>, TunnelError> {
         self.starts.await_known().await;
-        if let Destination::Fixed(alias) = &self.destination {
-            return self.open_named(alias, self.address.to_string()).await.map(Some);
-        }
-        let Some(port) = self.router.own_port(remote).await? else { return self.router.open(remote).await };
+        let gate = match &self.destination {
+            // Its clients await a response, and may have credentials that a probe would lack.
+            Destination::Fixed(api) if is_own_api(api) => {
+                return self.services.open(&self.request(remote).await).await.map(Some);
+            }
+            Destination::Fixed(_) => self.gate.clone(),
+            Destination::Original => self.router.gates.of_redirected(remote),
+        };
+        let OwnPort { destination, stable_address } = match self.find_way(&gate, workload, remote).await? {
+            Way::Mesh(connection) => return Ok(Some(connection)),
+            Way::Outside => return Ok(None),
+            Way::OwnPort(port) => port,
+        };
         // In all of Weft's protocols the client speaks first. One that uses TLS has its own credentials.
         match workload.fill_buf().await {
             Ok([first]) if !weft_tls::begins_tls(*first) => {
-                self.open_named(&port.destination, port.stable_address).await.map(Some)
+                let request = TunnelRequest { destination, broker_address: stable_address, ..TunnelRequest::default() };
+                self.services.open(&request).await.map(Some)
             }
             _ => Ok(None),
         }
     }
 
-    /// The node advertises `broker_address` to a Kafka client.
-    async fn open_named(&self, destination: &str, broker_address: String) -> Result<MeshConnection, TunnelError> {
-        let request = TunnelRequest { destination: destination.to_owned(), broker_address, ..TunnelRequest::default() };
-        self.services.open(&request).await
+    /// After a failure, keeps trying while the server's host is silent, or if the client has finished and so no error would reach it.
+    async fn find_way(
+        &self,
+        gate: &Arc<Gate>,
+        workload: &mut WorkloadStream<'_>,
+        remote: SocketAddr,
+    ) -> Result<Way, TunnelError> {
+        let deadline = Instant::now() + WAIT_MAX;
+        let knew_members = self.services.control.captured.borrow().is_some();
+        let Failure { mut error, mut is_silent } = match gate.hold_during(self.attempt(gate, remote)).await {
+            Ok(way) => return Ok(way),
+            Err(failure) => failure,
+        };
+        let started_by = Instant::now() + if gate.is_refused() { START_WAIT } else { Duration::ZERO };
+        let mut failures = 0;
+        while !error.is_rejection() {
+            let is_hopeless = async {
+                sleep_until(started_by).await;
+                if is_silent || workload.get_ref().has_finished() {
+                    let _ = timeout_at(deadline, leaves_without_data(workload)).await;
+                }
+            };
+            let may_succeed = async {
+                sleep(RETRY_BACKOFF.pause(failures, 1.0)).await;
+                gate.await_end_of_refusal().await;
+            };
+            tokio::select! {
+                biased;
+                () = is_hopeless => break,
+                () = may_succeed => failures += 1,
+            }
+            match Box::pin(gate.hold_during(self.attempt(gate, remote))).await {
+                // Its data is meant for a member.
+                Ok(Way::Outside) if knew_members => break,
+                Ok(way) => return Ok(way),
+                Err(failure) => (error, is_silent) = (failure.error, is_silent || failure.is_silent),
+            }
+        }
+        Err(error)
+    }
+
+    /// After a failure, the gate refuses new connections if they would fail too.
+    async fn attempt(&self, gate: &Arc<Gate>, remote: SocketAddr) -> Result<Way, Failure> {
+        let error = match self.connect(remote).await {
+            Ok(way) => return Ok(way),
+            Err(error) => error,
+        };
+        let request = self.request(remote).await;
+        let would_fail = match error {
+            TunnelError::ServiceDown { .. } => true,
+            // A probe knows nothing of limits.
+            TunnelError::ServiceFailed(_) => false,
+            _ => Box::pin(gate.would_fail(&request)).await,
+        };
+        if would_fail {
+            gate.refuse(&request);
+        }
+        let is_silent = !error.is_rejection() && Box::pin(self.services.is_silent(&request)).await;
+        if is_silent {
+            gate.refuse(&request);
+        }
+        Err(Failure { error, is_silent })
+    }
+
+    async fn connect(&self, remote: SocketAddr) -> Result<Way, TunnelError> {
+        if matches!(self.destination, Destination::Fixed(_)) {
+            return self.services.open(&self.request(remote).await).await.map(Way::Mesh);
+        }
+        match self.router.own_port(remote).await? {
+            Some(port) => Ok(Way::OwnPort(port)),
+            None => Ok(self.router.open(remote).await?.map_or(Way::Outside, Way::Mesh)),
+        }
+    }
+
+    /// The node advertises the `broker_address` to a Kafka client.
+    async fn request(&self, remote: SocketAddr) -> TunnelRequest {
+        let Destination::Fixed(alias) = &self.destination else { return self.services.request_to(remote).await };
+        TunnelRequest {
+            destination: alias.clone(),
+            broker_address: self.address.to_string(),
+            ..TunnelRequest::default()
+        }
     }
 
     async fn relay_directly(&self, workload: WorkloadStream<'_>, to: SocketAddr) -> io::Result<()> {
@@ -148,5 +216,12 @@ impl Upstream {
         weft_tunnel::relay(workload, &server).await?;
         server.close();
         Ok(())
+    }
+}
+
+/// Resolves if the workload ends its connection before it has sent anything, as a TCP check does.
+async fn leaves_without_data(workload: &mut WorkloadStream<'_>) {
+    if matches!(workload.fill_buf().await, Ok([_])) {
+        pending().await
     }
 }

@@ -13,7 +13,7 @@ use weft_tunnel::TunnelRequest;
 use weft_tunnel::messages::{AgentInstance, IdentifiedRequest};
 
 use crate::control::{ControlConnection, Decision, TableUse};
-use crate::direct::{AdmittedStream, DirectConnection, DirectDialer, Path};
+use crate::direct::{AdmittedStream, DirectConnection, DirectDialer};
 use crate::nodes::{NodeDialer, Tunnel, TunnelError};
 
 /// If an instance's host has just been lost, each node would wait for it in turn. The workload believes that it is connected meanwhile.
@@ -39,6 +39,18 @@ pub(crate) struct History {
     turn: u64,
     /// When its host was first found without an agent, since the last connection.
     lacks_agent_since: Option<Instant>,
+}
+
+/// What happens to a connection whose destination is no service.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfUnknown {
+    Fails,
+    LeavesMesh,
+}
+
+/// Weft's own APIs have no port in their names.
+pub(crate) fn is_own_api(destination: &str) -> bool {
+    destination.starts_with(weft_tunnel::OWN_API) && !destination.contains(':')
 }
 
 pub(crate) enum MeshConnection {
@@ -90,25 +102,21 @@ impl ServiceDialer {
     }
 
     /// Returns whether a connection would fail now, because its destination is down, the caller is denied, or nothing can admit it.
-    pub(crate) async fn would_fail(&self, request: &TunnelRequest) -> bool {
+    pub(crate) async fn would_fail(&self, request: &TunnelRequest, if_unknown: IfUnknown) -> bool {
         match self.route(request) {
             Some((mut route, used)) if used.link == NodeLink::Absent => {
                 self.try_targets(request, &mut route, NodeLink::Absent, true).await.is_none()
             }
-            _ => {
-                self.control.would_fail(request).await || self.is_silent(request, &[Path::Direct, Path::Relayed]).await
-            }
+            _ => self.control.would_fail(request, if_unknown).await || self.is_silent(request).await,
         }
     }
 
-    /// Returns whether no host of a destination responds on any of `paths`. Nodes cannot tell, because it may be cut off only from them.
-    pub(crate) async fn is_silent(&self, request: &TunnelRequest, paths: &[Path]) -> bool {
+    /// Returns whether no host of a destination responds. Nodes cannot tell, because it may be cut off only from them.
+    pub(crate) async fn is_silent(&self, request: &TunnelRequest) -> bool {
         let Some(mut route) = self.route_to_all(request) else { return false };
         while let Some(target) = route.take_next(Choice::default(), NodeLink::Absent, |it| self.direct.load(it)) {
-            for path in paths {
-                if !Box::pin(self.direct.is_silent(&target, *path)).await {
-                    return false;
-                }
+            if !Box::pin(self.direct.is_silent(&target)).await {
+                return false;
             }
         }
         true
@@ -139,6 +147,14 @@ impl ServiceDialer {
                     let failure =
                         TunnelError::NodeFailed(format!("no instance admits it, and no node responds: {reason}"));
                     self.try_targets(request, &mut route, NodeLink::Absent, false).await.ok_or(failure)?
+                }
+                // It would end with its node, and may be the result of an outage that has just ended.
+                Ok(tunnel @ MeshConnection::Tunnel(_)) if !route.prefers_node => {
+                    let Some((mut route, _)) = self.route(request) else { return Ok(tunnel) };
+                    match Box::pin(self.try_targets(request, &mut route, NodeLink::Absent, false)).await {
+                        Some(admitted) => admitted,
+                        None => return Ok(tunnel),
+                    }
                 }
                 result => return result,
             },
@@ -223,9 +239,7 @@ impl ServiceDialer {
     }
 
     async fn ask_node(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
-        // Weft's own APIs have no port in their names.
-        let is_own_api = request.destination.starts_with(weft_tunnel::OWN_API) && !request.destination.contains(':');
-        let decision = if is_own_api { Decision::Tunnel } else { self.decide(request).await };
+        let decision = if is_own_api(&request.destination) { Decision::Tunnel } else { self.decide(request).await };
         let failure = match decision {
             Decision::Direct(route, supervised) => match self.direct.connect(route).await {
                 Ok(stream) => return Ok(MeshConnection::Direct(stream.supervised_by(supervised))),

@@ -85,6 +85,11 @@ impl PlainSocket {
         state.has_written && state.is_drained && state.read_at.is_some_and(|at| at.elapsed() <= within)
     }
 
+    /// Returns whether the workload has sent all its data, which may be unread.
+    pub(crate) fn has_finished(&self) -> bool {
+        weft_host::has_peer_finished(&*self.0.lock().io)
+    }
+
     /// Closes the socket after its pending data.
     pub(crate) fn close(self) {
         self.configure(|io| weft_host::set_reset_on_close(io, false));

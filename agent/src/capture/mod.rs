@@ -10,8 +10,10 @@ use std::net::SocketAddr;
 
 pub(crate) use name_aliases::NameAliases;
 pub(crate) use node_hosts::NodeHosts;
-pub(crate) use router::CaptureRouter;
+pub(crate) use router::{CaptureRouter, OwnPort};
 pub(crate) use rule_keeper::RuleKeeper;
+
+use crate::Admission;
 
 /// The packet rules that redirect the workload's connections to the agent.
 pub trait CaptureRules: Send + Sync {
@@ -48,10 +50,8 @@ pub enum RulesUpdate {
     Add(SocketAddr),
     /// Undoes [`RulesUpdate::Add`].
     Remove(SocketAddr),
-    /// Refuses the connections to an address, for a few seconds.
-    Refuse(SocketAddr),
-    /// Undoes [`RulesUpdate::Refuse`].
-    Admit(SocketAddr),
+    /// Holds or refuses the new connections to an address for a few seconds, or ends that.
+    Set(SocketAddr, Admission),
 }
 
 /// The reason why the rules were not changed.

@@ -101,7 +101,7 @@ mod tests {
                 RulesUpdate::BeginLoad => model.is_loading = true,
                 RulesUpdate::FinishLoad => model.is_loaded = model.is_loading,
                 RulesUpdate::Unload => model.is_loaded = false,
-                RulesUpdate::Refuse(_) | RulesUpdate::Admit(_) => {}
+                RulesUpdate::Set(..) => {}
             }
             Ok(())
         }

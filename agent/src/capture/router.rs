@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use weft_tunnel::TunnelRequest;
 
 use super::{NodeHosts, RuleKeeper, RulesState};
 use crate::bypasses::MeshAddresses;
+use crate::gate::Gates;
 use crate::nodes::TunnelError;
 use crate::services::{MeshConnection, ServiceDialer};
 
@@ -18,9 +18,6 @@ const LOOKUP_TTL: Duration = Duration::from_secs(5);
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(5);
 /// Lookups must work before the first contact, for example those of a local resolver that the agent itself uses.
 const DNS_PORT: u16 = 53;
-/// How long a connection that was accepted waits for a server that is down.
-const START_WAIT: Duration = Duration::from_secs(1);
-const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct CaptureRouter {
@@ -28,6 +25,7 @@ pub(crate) struct CaptureRouter {
     pub(crate) hosts: Arc<NodeHosts>,
     /// `None` if the agent cannot change the rules.
     pub(crate) rules: Option<Arc<RuleKeeper>>,
+    pub(crate) gates: Arc<Gates>,
     pub(crate) closes_destinations: bool,
     pub(crate) mesh_addresses: Arc<MeshAddresses>,
 }
@@ -61,13 +59,8 @@ impl CaptureRouter {
 
     /// Returns the port of Weft at `address`, if there is one.
     pub(crate) async fn own_port(&self, address: SocketAddr) -> Result<Option<OwnPort>, TunnelError> {
-        if address.port() != DNS_PORT
-            && let Err(error) = self.await_description().await
-        {
-            if let Some(rules) = &self.rules {
-                rules.refuse_if_failing(address, self.services.request_to(address).await).await;
-            }
-            return Err(error);
+        if address.port() != DNS_PORT {
+            self.await_description().await?;
         }
         let nodes = &self.services.nodes;
         let destination = nodes.destinations.lock().own_ports.get(&address.port().into()).cloned();
@@ -112,33 +105,8 @@ impl CaptureRouter {
 
         match self.services.open(&request).await {
             Err(TunnelError::UnknownDestination(_)) => Ok(None),
-            result => {
-                match (&result, &self.rules) {
-                    (Err(TunnelError::ServiceDown { has_instance, .. }), Some(rules)) => {
-                        rules.refuse(address, request.clone());
-                        if !has_instance && self.starts_soon(&request).await {
-                            return self.services.open(&request).await.map(Some);
-                        }
-                    }
-                    (Err(TunnelError::ServiceFailed(_)), Some(rules)) => rules.refuse_if_silent(address, request),
-                    (Err(_), Some(rules)) => rules.refuse_if_failing(address, request).await,
-                    _ => {}
-                }
-                result.map(Some)
-            }
+            result => result.map(Some),
         }
-    }
-
-    /// Waits briefly for a server that has just started. The workload's `connect` has succeeded, so it would not try again as it does
-    /// after a refusal.
-    async fn starts_soon(&self, request: &TunnelRequest) -> bool {
-        let started = async {
-            sleep(START_POLL_INTERVAL).await;
-            while self.services.control.lacks_instance(request).await {
-                sleep(START_POLL_INTERVAL).await;
-            }
-        };
-        self.services.control.is_open() && timeout(START_WAIT, started).await.is_ok()
     }
 
     fn is_known_alias(&self, address: SocketAddr) -> bool {

@@ -21,7 +21,6 @@ use crate::control::Supervised;
 use crate::heartbeats::{HostWatch, Side};
 use crate::nodes::NodeDialer;
 use crate::socket::PlainSocket;
-pub(crate) use server::Path;
 use server::{PeerStream, ServerAgent};
 
 /// How long an unused agent's TLS sessions, and the state of the path to it, are kept.
@@ -113,10 +112,10 @@ impl DirectDialer {
         }
     }
 
-    /// Returns whether a target's host does not respond on a path.
-    pub(crate) async fn is_silent(&self, target: &Target, path: Path) -> bool {
+    /// Returns whether a target's host responds on neither path.
+    pub(crate) async fn is_silent(&self, target: &Target) -> bool {
         match self.server(&target.instance, target.dialled_ip, &target.endpoint.fingerprint) {
-            Ok(server) => server.is_silent(path).await,
+            Ok(server) => server.is_silent().await,
             Err(_) => false,
         }
     }

@@ -29,8 +29,8 @@ use crate::weak_map::WeakMap;
 
 /// The timeout for reaching the other host. The relay is used after it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest round trip of a refused connection.
-const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest round trip to a host that is known to be up.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 /// The timeout for the TLS handshake. With [`CONNECT_TIMEOUT`], it leaves time for the relay before a grant expires.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The same for an agent that is the only choice left. Its kernel has accepted the connection, so it is probably just slow.
@@ -44,7 +44,7 @@ const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const TLS_SESSIONS_MAX: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Path {
+pub(super) enum Path {
     Direct,
     Relayed,
 }
@@ -188,6 +188,13 @@ impl ServerAgent {
         };
 
         let stream = Box::pin(self.connect_relayed(false)).await?;
+        // An outage of both paths may have just ended.
+        if let Ok(Ok(dialled)) = timeout(ROUND_TRIP_MAX, self.dial()).await
+            && let Ok(direct) = self.secure_path(dialled).await
+        {
+            *self.failure.lock() = None;
+            return Ok(direct);
+        }
         if !self.is_blocked.swap(true, Ordering::Relaxed) {
             let AgentInstance { service, address, .. } = &self.instance;
             tracing::warn!(
@@ -202,15 +209,13 @@ impl ServerAgent {
     }
 
     pub(super) async fn refuses_connections(&self) -> bool {
-        let dialled = timeout(REFUSAL_TIMEOUT, self.dial()).await;
+        let dialled = timeout(ROUND_TRIP_MAX, self.dial()).await;
         matches!(dialled, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    pub(super) async fn is_silent(&self, path: Path) -> bool {
-        match path {
-            Path::Direct => self.dial().await.is_err_and(|error| error.kind() != io::ErrorKind::ConnectionRefused),
-            Path::Relayed => self.connect_relayed(true).await.is_err(),
-        }
+    pub(super) async fn is_silent(&self) -> bool {
+        self.dial().await.is_err_and(|error| error.kind() != io::ErrorKind::ConnectionRefused)
+            && self.connect_relayed(true).await.is_err()
     }
 
     async fn connect_directly(&self) -> io::Result<PeerStream> {

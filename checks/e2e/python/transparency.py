@@ -1,6 +1,5 @@
 """Runs one table of cases without agents and with them, and then the cases that need agents: transparency.py DIRECTORY FAULT."""
 
-import contextlib
 import json
 import os
 import shutil
@@ -8,10 +7,12 @@ import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from pathlib import Path
 
 import agents_site as site
+import transparency_writers as writers
 from agents_site import NODES, admin, healthy, ip, run, start, stop, until
 from cases import run_cases
 from transparency_app import PORT, PROXY_PORT, STOPPED_PORT
@@ -192,15 +193,15 @@ def a_stopped_agent_keeps_its_host_in_the_mesh(mesh):
 def connections_wait_for_an_agent_that_is_stopped_and_started(mesh):
     for _ in range(2):
         stop(mesh.agents["db"])
-        with contextlib.ExitStack() as stack:
+        with ThreadPoolExecutor(8) as pool:
             try:
-                clients = []
+                responses = []
                 for _ in range(8):
-                    clients.append(stack.enter_context(connect(ip("db"))))
+                    responses.append(pool.submit(ask, ip("db"), b"echo"))
                     time.sleep(0.25)
             finally:
                 mesh.start_agent("db")
-            assert all(map(echoes, clients))
+        assert [response.result() for response in responses] == [b"echo"] * 8
 
 
 def a_tcp_check_fails_while_a_host_is_silent(_):
@@ -606,6 +607,7 @@ CASES = [
     a_stopped_agent_keeps_its_host_in_the_mesh,
     connections_wait_for_an_agent_that_is_stopped_and_started,
     a_tcp_check_fails_while_a_host_is_silent,
+    *writers.CASES,
     an_agent_that_reaches_no_node_stays_in_the_mesh,
     denied_connections_are_refused_until_they_are_permitted,
     callers_reach_a_host_that_the_nodes_have_no_route_to,

@@ -22,6 +22,8 @@ ENDS = defaultdict(queue.Queue)
 DIALLED = []
 # The addresses from which a connection has sent nothing. MySQL blocks those.
 SILENT = set()
+# The arguments of the command `note`, which has no response.
+NOTES = []
 
 
 def read_caller(reader):
@@ -53,7 +55,12 @@ def serve(client, has_header):
         for line in reader:
             command, _, argument = line.decode().strip().partition(" ")
             response = command
-            if command == "caller":
+            if command == "note":
+                NOTES.append(argument)
+                continue
+            if command == "notes":
+                response = " ".join(NOTES)
+            elif command == "caller":
                 response = caller
             elif command == "local":
                 response = str(peer in ("::1", "127.0.0.1"))

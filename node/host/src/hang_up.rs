@@ -1,9 +1,12 @@
 //! Closes a byte stream gracefully, so that the other end can read everything that was sent.
 
+use std::any::Any;
 use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::Io;
 
 /// How long the other end may take to read the remaining data and close its side.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,6 +24,25 @@ pub async fn hang_up(io: &mut (impl AsyncRead + AsyncWrite + Unpin + ?Sized)) {
     };
     // An error also ends the connection, so it is ignored.
     let _ = tokio::time::timeout(TIMEOUT, ending).await;
+}
+
+/// Returns whether the other end of a plain TCP socket has shut down its side, although data may be unread. False except on Linux.
+pub fn has_peer_finished(io: &dyn Io) -> bool {
+    (io as &dyn Any).downcast_ref().is_some_and(has_received_fin)
+}
+
+#[cfg(target_os = "linux")]
+#[allow(clippy::disallowed_types, reason = "only the kernel's sockets can be asked")]
+fn has_received_fin(stream: &tokio::net::TcpStream) -> bool {
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+    let mut events = [PollFd::new(stream, PollFlags::RDHUP)];
+    poll(&mut events, Some(&Timespec::default())).is_ok() && events[0].revents() == PollFlags::RDHUP
+}
+
+#[cfg(not(target_os = "linux"))]
+fn has_received_fin(_: &()) -> bool {
+    false
 }
 
 #[cfg(test)]

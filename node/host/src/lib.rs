@@ -53,7 +53,7 @@ pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
 pub use connect::LocalAddresses;
 pub use fair_shares::{FairShare, FairShares};
-pub use hang_up::hang_up;
+pub use hang_up::{hang_up, has_peer_finished};
 pub use muting::set_muted;
 pub use production::{limit_unsent, move_to_this_runtime, reset, set_keepalive, set_reset_on_close, set_user_timeout};
 pub use setting::{ConnectionSettings, InvalidSetting};

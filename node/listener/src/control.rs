@@ -86,7 +86,7 @@ pub trait ControlBackend: Send + Sync {
         caller: Caller,
         request: &'a TunnelRequest,
     ) -> BoxFuture<'a, Result<Option<DirectConnection>, TunnelRejection>>;
-    /// Fails if the destination is an instance or a TCP service that is down, or a TCP service that `caller` may not reach.
+    /// Fails if the destination is unknown, an instance or a TCP service that is down, or a TCP service that `caller` may not reach.
     fn probe<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, Result<(), Error>>;
     /// Counts an open connection of the agent. Resolves when `caller` may no longer have it.
     fn adopt<'a>(&'a self, agent: &'a ControlAgent, caller: Caller, open: &'a Supervise) -> BoxFuture<'a, Error>;

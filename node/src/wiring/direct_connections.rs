@@ -87,7 +87,8 @@ impl ControlBackend for MeshTunnels {
     fn probe<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let view = self.view.borrow().clone();
-            let Some(found) = destinations::find(&view, &self.addresses, caller, request).await? else { return Ok(()) };
+            let found = destinations::find(&view, &self.addresses, caller, request).await?;
+            let found = found.ok_or_else(|| error(ErrorCode::UnknownService, "no service has this address"))?;
             found.check_up(&view, caller)?;
             if !found.is_tcp() {
                 return Ok(());

@@ -20,7 +20,7 @@ const BACKLOG: u32 = 4_096;
 pub(super) async fn listen(port: u16) -> Result<Vec<Box<dyn Listener>>, Failure> {
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     for address in [SocketAddr::from((Ipv4Addr::LOCALHOST, port)), (Ipv6Addr::LOCALHOST, port).into()] {
-        match super::handover::bind(address, || bind(address)).await {
+        match super::handover::bind(address, || async move { bind(address) }).await {
             Ok(socket) => listeners.push(Box::new(CaptureListener { socket, address })),
             Err(error) if address.is_ipv6() && error.kind() != io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(Failure::failed(format!("cannot listen on {address}: {error}"))),
@@ -29,7 +29,7 @@ pub(super) async fn listen(port: u16) -> Result<Vec<Box<dyn Listener>>, Failure>
     Ok(listeners)
 }
 
-async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

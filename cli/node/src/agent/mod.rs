@@ -12,8 +12,9 @@ mod rules;
 #[cfg(target_os = "linux")]
 mod sock_diag;
 mod state_file;
+mod upstream;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,9 +81,12 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         target.servers.iter().map(|server| server.split_once("://").map_or(&**server, |(_, address)| address));
     let servers: Vec<String> = servers.map(str::to_owned).collect();
 
-    let mut upstreams = Vec::new();
-    for (address, alias) in &args.upstreams {
-        upstreams.push((listen(&*host, *address).await?, Destination::Fixed(alias.clone())));
+    let mut upstreams: Vec<(Box<dyn Listener>, Destination)> = Vec::new();
+    let mut entrances = BTreeMap::new();
+    for &(address, ref alias) in &args.upstreams {
+        let listener = bind(address, || async move { upstream::UpstreamListener::bind(address) }).await?;
+        entrances.insert(listener.local_addr(), listener.entrance());
+        upstreams.push((Box::new(listener), Destination::Fixed(alias.clone())));
     }
     if let Some(port) = args.capture {
         upstreams.extend(capture::listen(port).await?.into_iter().map(|listener| (listener, Destination::Original)));
@@ -136,7 +140,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         inbound,
         pod,
         drain_timeout: args.drain_timeout,
-        platform: Platform { descriptors_max: Some(descriptors_max), ..platform },
+        platform: Platform { descriptors_max: Some(descriptors_max), entrances, ..platform },
     };
     pod::attach(&mut agent, &args.pod, &host).await?;
     tracing::info!(namespace = agent.namespace, tls = agent.tls.is_some(), "the agent is listening");
@@ -161,7 +165,8 @@ fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationT
     let probe_port = args.pod.pod_ip.map(|_| weft_kubernetes_cli::lifecycle::PROBE_PORT);
     let has_connections = args.capture.is_some() || !args.ports.is_empty() || args.serve_pod;
     Ok(Platform {
-        rules: rules.map(|rules| Box::new(rules) as Box<dyn CaptureRules>),
+        rules: rules.map(|rules| Arc::new(rules) as Arc<dyn CaptureRules>),
+        entrances: BTreeMap::new(),
         source_rules: source_rules.map(|rules| Box::new(rules) as Box<dyn SourceRules>),
         closes_destinations: args.close_destinations,
         closed_sockets: has_connections.then(closed_sockets::follow).flatten(),
@@ -206,7 +211,14 @@ fn served_port(port: AgentPort, ips: &watch::Receiver<Vec<IpAddr>>, args: &args:
 }
 
 async fn listen(host: &dyn Host, address: SocketAddr) -> Result<Box<dyn Listener>, Failure> {
-    handover::bind(address, || host.listen(address))
+    bind(address, || host.listen(address)).await
+}
+
+async fn bind<T, F: Future<Output = std::io::Result<T>>>(
+    address: SocketAddr,
+    listen: impl Fn() -> F,
+) -> Result<T, Failure> {
+    handover::bind(address, listen)
         .await
         .map_err(|error| Failure::failed(format!("cannot listen on {address}: {error}")))
 }

@@ -29,7 +29,7 @@ const SET_SIZE: u32 = 1 << 18;
 /// Unless an agent loads them again, the rules return to redirecting everything before they forget any address.
 const LOADED_TTL: Duration = Duration::from_secs(24 * 3_600);
 const ADDRESS_TTL: Duration = Duration::from_secs(25 * 3_600);
-/// A refusal does not outlast its agent for long.
+/// A refusal or a hold does not outlast its agent for long.
 const REFUSAL_TTL: Duration = Duration::from_secs(3);
 /// Older kernels cannot delete an element from a rule, but all can let it expire.
 const EXPIRED: Duration = Duration::from_millis(1);
@@ -73,16 +73,20 @@ enum Set {
     Mesh(Family),
     /// The addresses and ports to refuse.
     Refused(Family),
+    /// The addresses and ports whose new connections must wait.
+    Held(Family),
     /// The families whose `Mesh` set is complete.
     Loaded,
 }
 
 const FAMILIES: [Family; 2] = [Family::Ipv4, Family::Ipv6];
-const SETS: [Set; 5] = [
+const SETS: [Set; 7] = [
     Set::Mesh(Family::Ipv4),
     Set::Mesh(Family::Ipv6),
     Set::Refused(Family::Ipv4),
     Set::Refused(Family::Ipv6),
+    Set::Held(Family::Ipv4),
+    Set::Held(Family::Ipv6),
     Set::Loaded,
 ];
 
@@ -129,6 +133,8 @@ impl Set {
             Set::Mesh(Family::Ipv6) => "mesh6",
             Set::Refused(Family::Ipv4) => "refused4",
             Set::Refused(Family::Ipv6) => "refused6",
+            Set::Held(Family::Ipv4) => "held4",
+            Set::Held(Family::Ipv6) => "held6",
             Set::Loaded => "loaded",
         }
     }
@@ -136,7 +142,7 @@ impl Set {
     /// Returns `None` for the set of families.
     fn family(self) -> Option<Family> {
         match self {
-            Set::Mesh(family) | Set::Refused(family) => Some(family),
+            Set::Mesh(family) | Set::Refused(family) | Set::Held(family) => Some(family),
             Set::Loaded => None,
         }
     }
@@ -201,7 +207,8 @@ fn update_rules(user: u32, capture: u16) -> Vec<Vec<Step>> {
             on(Marker::Add, &[Step::Keep(Set::Mesh(family), ADDRESS_TTL)]),
             on(Marker::Remove, &[Step::Keep(Set::Mesh(family), EXPIRED)]),
             on(Marker::Refuse, &[Step::Keep(Set::Refused(family), REFUSAL_TTL)]),
-            on(Marker::Admit, &[Step::Keep(Set::Refused(family), EXPIRED)]),
+            on(Marker::Hold, &[Step::Keep(Set::Held(family), REFUSAL_TTL)]),
+            on(Marker::Admit, &[Step::Keep(Set::Refused(family), EXPIRED), Step::Keep(Set::Held(family), EXPIRED)]),
             on(Marker::Load, &[Step::In(Set::Mesh(family), Protocol::Udp), Step::Keep(Set::Loaded, LOADED_TTL)]),
         ]);
     }
@@ -222,6 +229,7 @@ fn update_rules(user: u32, capture: u16) -> Vec<Vec<Step>> {
 fn refusal_rules(user: u32) -> Vec<Vec<Step>> {
     let mut rules = returns([Step::Opens(false), Step::User(user)]);
     rules.extend(FAMILIES.map(|family| vec![Step::In(Set::Refused(family), Protocol::Tcp), Step::Reset]));
+    rules.extend(FAMILIES.map(|family| vec![Step::In(Set::Held(family), Protocol::Tcp), Step::Drop]));
     rules
 }
 

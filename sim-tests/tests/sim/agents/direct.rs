@@ -323,6 +323,25 @@ fn a_blocked_path_is_relayed_until_it_opens() {
 }
 
 #[test]
+fn a_connection_that_opens_during_an_outage_needs_no_node_afterwards() {
+    const FIRST_SEED: u64 = 807;
+    const OUTAGES_MS: [u64; 3] = [2_500, 6_000, 17_000];
+    for seed in (FIRST_SEED..).take(OUTAGES_MS.len()) {
+        run_scenario(secured(seed, all_killed(40_000, 10_000).collect()), |shared| async move {
+            let site = Site::start(&shared).await?;
+            let shop = site.shop().await?;
+            shared.phase.send_replace(Phase::Storm);
+            shop.cable.cut(&[INBOUND_PORT, site.node_port()]);
+            let mut connection = shop.connect().await?;
+            sleep(ms(OUTAGES_MS[(shared.seed() - FIRST_SEED) as usize])).await;
+            shop.cable.cut(&[]);
+            keeps_echoing(&mut connection, 50).await;
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn an_outage_fails_only_a_request_that_the_agent_has_acknowledged() {
     run_scenario(secured(773, all_killed(0, 100_000).collect()), |shared| async move {
         let site = Site::start(&shared).await?;

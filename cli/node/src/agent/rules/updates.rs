@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::{Domain, Socket, Type};
-use weft_agent::{CaptureRules, RulesState, RulesUpdate, UpdateError};
+use weft_agent::{Admission, CaptureRules, RulesState, RulesUpdate, UpdateError};
 
 const EPERM: i32 = 1;
 const UDP_HEADER_BYTES: u16 = 8;
@@ -29,6 +29,7 @@ pub(super) enum Marker {
     IsInstalledForAnyone = 10,
     /// No rule matches it, so only another firewall can drop it.
     Ignored = 11,
+    Hold = 12,
 }
 
 impl Marker {
@@ -60,8 +61,7 @@ impl MarkerSender {
     fn send(&self, marker: Marker, to: SocketAddr) -> Result<(), UpdateError> {
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
         let socket = if to.is_ipv4() { Some(&self.ipv4) } else { self.ipv6.as_ref() };
-        match socket.ok_or(UpdateError::NoRoute)?.send_to(&[0; Marker::Ignored as usize][..marker as usize], &to.into())
-        {
+        match socket.ok_or(UpdateError::NoRoute)?.send_to(&[0; Marker::Hold as usize][..marker as usize], &to.into()) {
             Err(error) if error.raw_os_error() == Some(EPERM) => Ok(()),
             Err(error) if is_about_address(&error) => Err(UpdateError::NoRoute),
             _ => Err(UpdateError::NotApplied),
@@ -115,8 +115,9 @@ impl CaptureRules for MarkerSender {
             RulesUpdate::Unload => self.send_for_both_families(Marker::Unload),
             RulesUpdate::Add(address) => self.send(Marker::Add, address),
             RulesUpdate::Remove(address) => self.send(Marker::Remove, address),
-            RulesUpdate::Refuse(address) => self.send(Marker::Refuse, address),
-            RulesUpdate::Admit(address) => self.send(Marker::Admit, address),
+            RulesUpdate::Set(address, Admission::Open) => self.send(Marker::Admit, address),
+            RulesUpdate::Set(address, Admission::Held) => self.send(Marker::Hold, address),
+            RulesUpdate::Set(address, Admission::Refused) => self.send(Marker::Refuse, address),
         }
     }
 }
