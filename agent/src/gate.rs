@@ -69,6 +69,7 @@ pub(crate) struct Gate {
     admission: watch::Sender<Admission>,
     /// Counts the connections that have opened.
     opened: AtomicU64,
+    retries: tokio::sync::Mutex<()>,
 }
 
 /// Opens a gate when it is dropped, unless the gate has another admission by then.
@@ -124,7 +125,15 @@ impl Gates {
 
     fn new_gate(self: &Arc<Self>, address: SocketAddr, entrance: Option<Entrance>, if_unknown: IfUnknown) -> Gate {
         let admission = watch::Sender::new(Admission::Open);
-        Gate { gates: self.clone(), address, entrance, if_unknown, admission, opened: AtomicU64::new(0) }
+        Gate {
+            gates: self.clone(),
+            address,
+            entrance,
+            if_unknown,
+            admission,
+            opened: AtomicU64::new(0),
+            retries: Default::default(),
+        }
     }
 
     /// Has a node count a connection that the rules have refused. The kernel reports its port as 0 if the socket was blocking.
@@ -137,7 +146,10 @@ impl Gates {
         {
             let control = self.services.control.clone();
             self.tasks.spawn("refused connection", async move {
-                drop(control.open(&request).await);
+                // A grant would leave an unused connection at the server.
+                if control.would_fail(&request, IfUnknown::LeavesMesh).await {
+                    drop(control.open(&request).await);
+                }
                 sleep(Duration::from_secs(1)).await;
                 drop(permit);
             });
@@ -182,8 +194,11 @@ impl Gate {
         *self.admission.borrow() == Admission::Refused
     }
 
-    pub(crate) async fn await_end_of_refusal(&self) {
+    /// Waits for the end of a refusal. Connections retry one at a time, because together they could exceed their server's limit.
+    pub(crate) async fn await_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let turn = self.retries.lock().await;
         let _ = self.admission.subscribe().wait_for(|admission| *admission != Admission::Refused).await;
+        turn
     }
 
     /// Returns whether a connection would fail now.

@@ -301,7 +301,10 @@ impl NodeDialer {
 
     /// Sends the current token, unless the request has one.
     async fn request(&self, address: &str, request: &TunnelRequest) -> io::Result<(Box<dyn Io>, TunnelResponse)> {
-        let connected = timeout(CONNECT_TIMEOUT, self.connect(address)).await.unwrap_or_else(|late| Err(late.into()));
+        // The kernel would deliver abandoned requests after an outage, and each opens a connection to a server.
+        let resets = request.destination == CONTROL_API;
+        let connected =
+            timeout(CONNECT_TIMEOUT, self.connect(address, resets)).await.unwrap_or_else(|late| Err(late.into()));
         let mut io = connected.inspect_err(|_| self.lookups.forget(address))?;
         let mut request = request.clone();
         if request.token.is_empty() {
@@ -311,12 +314,12 @@ impl NodeDialer {
         Ok((io, response))
     }
 
-    async fn connect(&self, address: &str) -> io::Result<Box<dyn Io>> {
-        match self.connect_once(address).await {
+    async fn connect(&self, address: &str, resets: bool) -> io::Result<Box<dyn Io>> {
+        match self.connect_once(address, resets).await {
             // The node may have a certificate from a CA that was added to the file since it was read.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 self.read_tls_files().await;
-                self.connect_once(address).await
+                self.connect_once(address, resets).await
             }
             result => result,
         }
@@ -330,9 +333,10 @@ impl NodeDialer {
         }
     }
 
-    async fn connect_once(&self, address: &str) -> io::Result<Box<dyn Io>> {
+    async fn connect_once(&self, address: &str, resets: bool) -> io::Result<Box<dyn Io>> {
         let resolved = self.lookups.resolve(address, self.host.resolve(address)).await?;
         let io = connect_first(resolved, |at| self.host.connect(at), sleep).await?.io;
+        weft_host::set_reset_on_close(&*io, resets);
         let Some(config) = self.tls.lock().clone() else { return Ok(io) };
         let name = ServerName::try_from(host_without_port(address).to_owned()).map_err(io::Error::other)?;
         Ok(Box::new(TlsConnector::from(config).connect(name, socket::for_tls(io)).await?))
@@ -465,9 +469,9 @@ mod tests {
         };
         let key = OwnKey::generate(&host, &[]).expect("a valid setup");
         let nodes = NodeDialer::new(host, &agent, key).expect("a valid setup");
-        let before = nodes.connect(&address).await.is_ok();
+        let before = nodes.connect(&address, false).await.is_ok();
         std::fs::write(&file, first.issued().cert_pem + &second.issued().cert_pem).expect("a valid setup");
-        let after = nodes.connect(&address).await.is_ok();
+        let after = nodes.connect(&address, false).await.is_ok();
         std::fs::remove_file(&file).expect("a valid setup");
         assert_eq!((before, after), (false, true));
     }

@@ -151,13 +151,14 @@ impl Upstream {
             };
             let may_succeed = async {
                 sleep(RETRY_BACKOFF.pause(failures, 1.0)).await;
-                gate.await_end_of_refusal().await;
+                gate.await_turn().await
             };
-            tokio::select! {
+            let _turn = tokio::select! {
                 biased;
                 () = is_hopeless => break,
-                () = may_succeed => failures += 1,
-            }
+                turn = may_succeed => turn,
+            };
+            failures += 1;
             match Box::pin(gate.hold_during(self.attempt(gate, remote))).await {
                 // Its data is meant for a member.
                 Ok(Way::Outside) if knew_members => break,

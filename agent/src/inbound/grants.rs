@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -170,8 +171,19 @@ impl Grants {
                 connected => server = connected.ok(),
             }
         }
-        let Some((peer, _open)) = self.await_claim(response, responses).await else { return };
-        if dialled.is_some() {
+        let mut claiming = pin!(self.await_claim(response, &responses));
+        let mut reconnects = dialled.is_some();
+        let claim = tokio::select! {
+            biased;
+            claim = &mut claiming => claim,
+            // Its node has probably given up, and the connection would count towards the server's limit until the grant expires.
+            () = responses.closed(), if server.is_some() => {
+                (server, reconnects) = (None, true);
+                claiming.await
+            }
+        };
+        let Some((peer, _open)) = claim else { return };
+        if reconnects {
             let caller = if peer.is_relayed { seen_by_node } else { Some(peer.remote.ip()) };
             connecting = Box::pin(self.connect(&port, node, caller, dialled));
         }
@@ -283,7 +295,7 @@ impl Grants {
         timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, source, dialled)).await?
     }
 
-    async fn await_claim(&self, response: GrantResponse, responses: mpsc::Sender<GrantResponse>) -> Option<Claim> {
+    async fn await_claim(&self, response: GrantResponse, responses: &mpsc::Sender<GrantResponse>) -> Option<Claim> {
         let mut secret = vec![0; 32];
         self.host.entropy(&mut secret);
         let (claim, claimed) = oneshot::channel();

@@ -24,6 +24,8 @@ DIALLED = []
 SILENT = set()
 # The arguments of the command `note`, which has no response.
 NOTES = []
+# The open connections that have sent nothing yet. They count towards a server's limit.
+UNUSED = set()
 
 
 def read_caller(reader):
@@ -50,8 +52,12 @@ def serve(client, has_header):
     with contextlib.suppress(OSError), client, client.makefile("rb") as reader:
         caller = read_caller(reader) if has_header else ""
         peer = client.getpeername()[0].removeprefix("::ffff:")
-        if not reader.peek(1):
-            SILENT.add(peer)
+        UNUSED.add(client)
+        try:
+            if not reader.peek(1):
+                SILENT.add(peer)
+        finally:
+            UNUSED.remove(client)
         for line in reader:
             command, _, argument = line.decode().strip().partition(" ")
             response = command
@@ -60,6 +66,8 @@ def serve(client, has_header):
                 continue
             if command == "notes":
                 response = " ".join(NOTES)
+            elif command == "unused":
+                response = str(len(UNUSED))
             elif command == "caller":
                 response = caller
             elif command == "local":

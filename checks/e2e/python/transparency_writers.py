@@ -1,6 +1,7 @@
 """The cases of transparency.py with clients that only write, and so take a successful `connect` for delivery."""
 
 import contextlib
+import itertools
 import socket
 import time
 
@@ -40,6 +41,11 @@ def write_during_outage(address):
     """Opens a connection every 0.25 s, and closes every other one. Each that opens must deliver its note."""
     until(lambda: responds(address))
     sent = {}
+    # A blocked path makes a node open its channel for grants.
+    run("app0", "nft -f -", f"table ip cut {{ chain in {{ type filter hook input priority 0; ip saddr {ip('front')} tcp dport 7410 reject with tcp reset; }}; }}")
+    assert responds(address)
+    run("app0", "nft delete table ip cut")
+    time.sleep(6)
     with contextlib.ExitStack() as stack:
         with unplugged("app0"):
             began = time.monotonic()
@@ -54,6 +60,11 @@ def write_during_outage(address):
                 time.sleep(0.25)
         until(lambda: responds(address))
         until(lambda: set(sent) <= set(ask(ip("app0"), b"notes").decode().split()), 30)
+    unused = []
+    for _ in range(10):
+        unused.append(int(ask(ip("app0"), b"unused")))
+        time.sleep(1)
+    assert not any(map(all, itertools.pairwise(unused))), f"the outage has left connections at the server: {unused}"
     # An outage can outlast the agent's patience, so it must accept few.
     assert 1 <= len(sent) <= 12, sent
 

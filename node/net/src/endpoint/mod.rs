@@ -303,6 +303,10 @@ impl Dialer {
         endpoint: &InstanceEndpoint,
         protocol: AppProtocol,
     ) -> Result<Box<dyn Io>, DialError> {
+        if matches!(protocol, AppProtocol::AgentGrants) {
+            // The kernel would deliver abandoned requests after an outage, and each opens a connection to the workload.
+            weft_host::set_reset_on_close(&*io, true);
+        }
         let mut io = self.handshake(io, endpoint, protocol).await?;
         if endpoint.is_agent() && !matches!(protocol, AppProtocol::AgentGrants | AppProtocol::AgentRelay) {
             match io.read_u8().await {
