@@ -137,9 +137,14 @@ pub fn pod_port_service(prefix: &str, port: u16) -> String {
     format!("{prefix}{POD_PORT}.{port}")
 }
 
-/// The inverse of [`pod_port_service`] for TCP. Only closed ports have another protocol.
+/// Returns the name of the TCP service for that port of one ServiceAccount's pods, or `None` if it would be too long.
+pub fn account_port_service(port: u16, service_account: &str) -> Option<String> {
+    Some(format!("{}.{service_account}", pod_port_service(TCP, port))).filter(|it| check_service("service", it).is_ok())
+}
+
+/// The inverse of those two for TCP. Only closed ports have another protocol.
 pub fn pod_port_of(service: &str) -> Option<u16> {
-    service.strip_prefix(TCP)?.strip_prefix(POD_PORT)?.strip_prefix('.')?.parse().ok()
+    service.strip_prefix(TCP)?.strip_prefix(POD_PORT)?.strip_prefix('.')?.split('.').next()?.parse().ok()
 }
 
 /// Whether a service uses gRPC. Other services' names have a protocol prefix.

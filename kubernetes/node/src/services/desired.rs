@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use weft_cluster_base::Feature;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::access::lists_service;
 use weft_cluster_registry::registry::{Service as RegisteredService, State, names};
 use weft_proto::internal::v1::{
     ConfigureService, DeclareService, InstanceRecord, PutInstance, ServiceDeclaration, ServiceRecord,
@@ -20,7 +19,7 @@ use super::endpoints;
 use super::labels::{PodLabels, add_labels};
 use super::membership::{EndpointSummary, is_member};
 use super::offer::{ServiceOffer, excludes_agents};
-use super::port_names::{PortNames, is_numbered};
+use super::port_names::{PortNames, is_listed, is_numbered};
 use super::settings::AnnotatedSettings;
 use super::tenancy::Tenancy;
 use crate::objects::{EndpointSlice, PREFIX, Service, text};
@@ -208,6 +207,8 @@ impl DesiredState {
         }
         let endpoints = endpoints::of_port(source.service, source.slices, &offer.port);
         offer.servers.extend(source.registering_principals(&offer, &endpoints, context.agents));
+        let without_service = source.account_port_name(&offer, &endpoints, context.agents);
+        offer.port_names.extend(without_service.filter(|name| is_listed(tenancy.registered, namespace, name)));
         let origin = &source.origin();
         if let Err(denial) = tenancy.place(namespace, &mut offer) {
             // A fault would keep the instances that the Service already has there.
@@ -357,7 +358,7 @@ fn remainder(
     let is_permissive = current.is_permissive && service.instances().len() > 0 && is_discovered;
 
     let ServiceRecord { namespace, name, .. } = service.record();
-    let is_reserved = !is_numbered(name) && registered.roles().any(|role| lists_service(role, namespace, name));
+    let is_reserved = !is_numbered(name) && is_listed(registered, namespace, name);
     let mut remainder = ServiceDeclaration { is_permissive, ..ServiceDeclaration::default() };
     if is_reserved {
         remainder.port = current.port;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use weft_cluster_base::Feature;
-use weft_cluster_registry::access::{SERVICE_ACCOUNT, lists_service};
+use weft_cluster_registry::access::SERVICE_ACCOUNT;
 use weft_cluster_registry::registry::{State, names};
 use weft_declarative::{ServiceConfig, nearest_key};
 use weft_proto::internal::v1::PutInstance;
 
 use super::desired::ORIGIN;
-use super::port_names::{PortNames, is_numbered, target_of};
+use super::port_names::{PortNames, is_listed, is_numbered, target_of};
 use super::settings::{AnnotatedSettings, is_setting, setting_names};
 use crate::objects::{PREFIX, Service, ServicePort, is_tcp, text};
 
@@ -95,7 +95,7 @@ impl<'a> ServiceOffer<'a> {
             ..ServiceConfig::default()
         };
         let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
-        let is_listed = |name: &str| registry.roles().any(|role| lists_service(role, namespace, name));
+        let is_listed = |name: &str| is_listed(registry, namespace, name);
         let offer = |names: Vec<String>, port: &ServicePort| {
             // An alias selects one service, and nodes must be able to read what clients send to it.
             let is_aliased = names.len() == 1 && !tls;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_cluster_registry::access::lists_service;
 use weft_cluster_registry::registry::{State, names};
 use weft_proto::internal::v1::ServiceDeclaration;
 
@@ -60,7 +61,7 @@ impl<'a> PortNames<'a> {
                 [successor] if is_gone(&old) => successor.port,
                 _ => old,
             };
-            let earlier = port_names.iter().filter_map(|name| name.rsplit_once('.')?.1.parse().ok());
+            let earlier = port_names.iter().filter_map(|name| name.split_once('.')?.1.parse().ok());
             self.former_numbers.extend(earlier.chain([old]).filter(is_gone).map(|former| (now, former)));
             if !is_numbered(name) {
                 *number = Some(now);
@@ -115,6 +116,11 @@ pub(super) fn target_of(port: &ServicePort) -> String {
         Some(IntOrString::Int(number)) => number.to_string(),
         None => port.port.to_string(),
     }
+}
+
+/// Returns whether any role permits calls to a service by this exact name.
+pub(super) fn is_listed(registry: &State, namespace: &str, name: &str) -> bool {
+    registry.roles().any(|role| lists_service(role, namespace, name))
 }
 
 /// The name of a Kubernetes Service has no dot.

@@ -18,6 +18,7 @@ use crate::services::endpoints::{PortEndpoint, Readiness, ZONE_DEFAULT, of_port}
 use crate::services::labels::add_labels;
 use crate::services::membership::{Membership, Registered};
 use crate::services::offer::ServiceOffer;
+use crate::services::port_names::is_listed;
 
 /// A Service with its slices.
 #[derive(Clone, Copy)]
@@ -67,6 +68,27 @@ impl<'a> Source<'a> {
             }
         }
         principals
+    }
+
+    /// Returns the name that all instances of an offer would have without the Service, if they share one.
+    pub(super) fn account_port_name(
+        self,
+        offer: &ServiceOffer<'_>,
+        endpoints: &[PortEndpoint<'a>],
+        agents: &Agents<'a>,
+    ) -> Option<String> {
+        let mut shared = BTreeSet::new();
+        for endpoint in endpoints {
+            match self.server(endpoint, &offer.names[0], agents) {
+                Server::Announced(announced) => {
+                    shared.insert((endpoint.address.port(), &announced.pod.service_account))
+                }
+                Server::Unannounced => continue,
+                Server::Direct | Server::Registering(_) => return None,
+            };
+        }
+        let (port, account) = shared.pop_first().filter(|_| shared.is_empty())?;
+        names::account_port_service(port, account)
     }
 
     /// Returns whether kube-proxy chooses only the pods on the caller's machine, which nodes cannot do.
@@ -203,16 +225,25 @@ impl DesiredState {
         let mut ports = context.agents.ports(&Vec::from_iter(slices.iter().map(Arc::as_ref)));
         ports.retain(|(announced, port)| !served.contains(&(&*announced.agent.address, u32::from(*port))));
 
+        let registry = context.tenancy.registered;
         for (announced, port) in ports {
             let namespace = &announced.pod.namespace;
             let metadata = BTreeMap::from([(ORIGIN.to_owned(), format!("{namespace}/pods/{}", announced.pod.name))]);
             // Over TCP, callers could forge `weft-principal`. At an open port, they can do so anyway.
             let is_http = !is_port_open(announced.agent, port)
                 && self.request_ports.contains(&(announced.agent.address.clone(), port));
-            let service = names::pod_port_service(if is_http { names::HTTP } else { names::TCP }, port);
-            if is_http {
-                let origins = vec![format!("{namespace}/{}", names::POD_PORT)];
-                let declaration = ServiceDeclaration { origins, is_implicit: true, ..ServiceDeclaration::default() };
+            let of_all_pods = names::pod_port_service(if is_http { names::HTTP } else { names::TCP }, port);
+            let service = names::account_port_service(port, &announced.pod.service_account)
+                .filter(|_| !is_http && registry.supports(Feature::UndeclaredPorts))
+                .unwrap_or_else(|| of_all_pods.clone());
+            let has_other_name = service != of_all_pods && is_listed(registry, namespace, &of_all_pods);
+            if is_http || has_other_name {
+                let declaration = ServiceDeclaration {
+                    origins: vec![format!("{namespace}/{}", names::POD_PORT)],
+                    is_implicit: is_http,
+                    port_names: Vec::from_iter(has_other_name.then_some(of_all_pods)),
+                    ..ServiceDeclaration::default()
+                };
                 self.services.insert((namespace.clone(), service.clone()), declaration);
             }
 

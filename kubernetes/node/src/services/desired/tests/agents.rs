@@ -450,6 +450,44 @@ fn a_role_keeps_its_port_through_every_change_of_the_service() {
 }
 
 #[test]
+fn a_role_for_the_port_of_a_service_account_outlasts_its_services() {
+    use weft_cluster_registry::access::lists_service;
+    use weft_proto::v1::{Permission, Role};
+    // The pod 2 has another ServiceAccount. Each step lists the endpoints of the Service, and the pods that the role admits to.
+    for (called, steps) in [
+        ("tcp:pod_port.8081.cart", [("", "1"), ("1", "1"), ("2", "1"), ("12", ""), ("", "1")]),
+        ("tcp:pod_port.8081", [("", "12"), ("1", "2"), ("2", "1"), ("12", ""), ("", "12")]),
+    ] {
+        let role = Role {
+            name: "caller".into(),
+            allows: vec![Permission::Call.into()],
+            namespaces: vec!["shop".into()],
+            services: vec![called.into()],
+            ..Role::default()
+        };
+        let mut shop = Shop::new();
+        shop.at_level_7(|state| state.roles.push(role.clone()));
+        for number in [1, 2] {
+            shop.start_announced(number, true);
+            shop.pods[usize::from(number) - 1].declared_ports = vec![8081];
+        }
+        shop.pods[1].service_account = "worker".into();
+        for (endpoints, expected) in steps {
+            shop.select(&Vec::from_iter(endpoints.bytes().map(|digit| (digit - b'0', READY))));
+            let is_admitted = |pod: &char| {
+                let address = format!("10.1.0.{pod}:8081").parse().expect("an address");
+                shop.state.instances_claiming(address).any(|instance| {
+                    let record = shop.state.service("shop", &instance.service).expect("registered").record();
+                    let others = record.declaration.iter().flat_map(|declaration| &declaration.port_names);
+                    others.chain([&record.name]).any(|name| lists_service(&role, "shop", name))
+                })
+            };
+            assert_eq!(String::from_iter("12".chars().filter(is_admitted)), expected, "{called}: {endpoints}");
+        }
+    }
+}
+
+#[test]
 fn an_upgrade_changes_only_open_http_ports_by_itself() {
     for (protocol, is_strict, expected) in
         [("http", false, "tcp:cart"), ("http", true, "http:cart"), ("grpc", false, "cart")]
