@@ -8,13 +8,18 @@
 {{- if and $apply.prune (.Values.agents).namespaces (not (hasKey $objects "roles")) }}
 {{- fail "agents.namespaces creates roles, so apply.prune would delete all others: list those in apply.objects.roles, or set it to []" }}
 {{- end }}
+{{- $name := printf "%s-apply" (include "weft.fullname" .) }}
+{{- $workloads := list }}
 {{- range (.Values.agents).namespaces }}
-{{- $role := dict "name" (print "workloads-" .) "allows" (list "call") "namespaces" (list .) "granted_to" (list (print "group:system:serviceaccounts:" .)) }}
-{{- $_ := set $objects "roles" (append (default list $objects.roles) $role) }}
+{{- $workloads = append $workloads (dict "name" (print "workloads-" .) "allows" (list "call") "namespaces" (list .) "granted_to" (list (print "group:system:serviceaccounts:" .))) }}
+{{- $_ := set $objects "roles" (append (default list $objects.roles) (last $workloads)) }}
 {{- end }}
 {{- /* Only pruning deletes the role of a namespace that has left the list. As a trial role, it permits nothing. */}}
-{{- $previous := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-apply" (include "weft.fullname" .)) }}
-{{- range (dig "data" "values.json" "{}" $previous | fromJson).roles }}
+{{- $previous := list }}
+{{- range list $name (print $name "-last") }}
+{{- $previous = concat $previous (default list (dig "data" "values.json" "{}" (lookup "v1" "ConfigMap" $.Release.Namespace .) | fromJson).roles) }}
+{{- end }}
+{{- range $previous }}
 {{- $namespace := trimPrefix "workloads-" .name }}
 {{- $isListed := contains (printf "\"name\":%q" .name) (toJson $objects.roles) }}
 {{- if and (not (or $isListed .trial $apply.prune)) (deepEqual (toJson .granted_to) (toJson (list (print "group:system:serviceaccounts:" $namespace)))) (ne .name $namespace) }}
@@ -22,7 +27,6 @@
 {{- end }}
 {{- end }}
 {{- if or $objects $apply.files }}
-{{- $name := printf "%s-apply" (include "weft.fullname" .) }}
 {{- $waitSeconds := int (default 240 $apply.waitSeconds) }}
 apiVersion: v1
 kind: ConfigMap
@@ -31,18 +35,37 @@ metadata:
   labels: {{- include "weft.labels" . | nindent 4 }}
 data:
   values.json: {{ $objects | toJson | quote }}
+  workloads.json: {{ dict "roles" $workloads | toJson | quote }}
   {{- with $apply.files }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
+{{- $jobs := dict $name "post-install,post-upgrade" }}
+{{- if or $workloads $previous }}
+---
+# A rollback leaves this record of the granted roles, so that the next upgrade ends those that it has undone.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-last
+  labels: {{- include "weft.labels" . | nindent 4 }}
+  annotations: {helm.sh/hook: "post-install,post-upgrade", helm.sh/hook-weight: "1"}
+data:
+  values.json: {{ dict "roles" $workloads | toJson | quote }}
+{{- end }}
+{{- /* A rollback restores only those roles. The older revision's other objects could delete data of the newer one. */}}
+{{- if $workloads }}
+{{- $_ := set $jobs (print $name "-undo") "post-rollback" }}
+{{- end }}
+{{- range $job, $hook := $jobs }}
+{{- with $ }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}
+  name: {{ $job }}
   labels: {{- include "weft.labels" . | nindent 4 }}
   annotations:
-    # Rollbacks change no objects. The older revision's hook could delete those of the newer one, with their data.
-    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook: {{ $hook }}
     # The latest Job is kept, because its log has the plan or the error.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
@@ -75,12 +98,16 @@ spec:
           args:
             - --server={{ include "weft.host" . }}:7400
             - apply
+            - --wait={{ $waitSeconds }}s
+            {{- if eq $hook "post-rollback" }}
+            - --file=/apply/workloads.json
+            {{- else }}
             - --file=/apply/values.json
             - --file=/apply
-            - --wait={{ $waitSeconds }}s
             {{- range $key, $flag := dict "force" "--force" "prune" "--prune" "deleteTopics" "--delete-topics" }}
             {{- if get $apply $key }}
             - {{ $flag }}
+            {{- end }}
             {{- end }}
             {{- end }}
           {{- $mounts := list (dict "name" "apply" "mountPath" "/apply" "readOnly" true) }}
@@ -90,4 +117,6 @@ spec:
           resources:
             requests: {cpu: 50m, memory: 64Mi}
             limits: {memory: 512Mi}
+{{- end }}
+{{- end }}
 {{- end }}

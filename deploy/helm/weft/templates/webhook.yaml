@@ -85,6 +85,31 @@ webhooks:
         expression: "object.metadata.?annotations[?'weft.dev/inject'].orValue('') != 'false'"
   {{- end }}
   {{- end }}
+---
+# Strict pods refuse a replacement that has no agent. A database would take itself for the first of its cluster, and start empty.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $global }}
+  labels: {{- include "weft.labels" . | nindent 4 }}
+spec:
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [UPDATE]}
+  validations:
+    - expression: >-
+        oldObject.metadata.?labels[?'weft.dev/inject'].orValue('') != 'strict'
+        || object.metadata.?labels[?'weft.dev/inject'].orValue('') in ['strict', 'true']
+      message: strict pods would refuse their replacements. First set weft.dev/inject=true, and restart all pods of the namespace
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $global }}
+  labels: {{- include "weft.labels" . | nindent 4 }}
+spec:
+  policyName: {{ $global }}
+  validationActions: [Deny]
 {{- /* The empty name stands for the ClusterRole. */}}
 {{- range $namespace := prepend $namespaces "" }}
 {{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") }}

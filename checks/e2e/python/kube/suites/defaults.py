@@ -96,6 +96,31 @@ def a_second_release_leaves_the_webhook_to_the_first() -> None:
     run("kubectl delete job weft-secrets -n rendered")
 
 
+def a_strict_namespace_cannot_lose_its_agents_in_one_step() -> None:
+    run("kubectl create namespace leaving")
+    run("kubectl label namespace leaving weft.dev/inject=strict")
+    for change in "weft.dev/inject-", "weft.dev/inject=false":
+        assert "weft.dev/inject=true" in attempt(f"kubectl label namespace leaving {change} --overwrite").stderr
+    for change in "team=shop", "weft.dev/inject=true", "weft.dev/inject-", "weft.dev/inject=strict":
+        run(f"kubectl label namespace leaving {change} --overwrite")
+    run("kubectl delete namespace leaving --timeout 120s")
+
+
+def a_rollback_restores_the_roles_of_namespaces() -> None:
+    def enforced() -> list[str]:
+        roles = json.loads(run("kubectl exec weft-0 -n bus -c weft -- weft role list --json"))
+        return [role["name"] for role in roles if role["name"].startswith("workloads-") and not role.get("trial")]
+
+    upgrade = f"helm upgrade weft {CHART} -n bus --reuse-values"
+    for namespace in "shop", "bank":
+        run(f"{upgrade} --set agents.namespaces={{{namespace}}}")
+        assert enforced() == [f"workloads-{namespace}"]
+    run("helm rollback weft -n bus")
+    assert "workloads-shop" in enforced()
+    run(upgrade)
+    assert enforced() == ["workloads-shop"]
+
+
 class SidecarInjector(BaseHTTPRequestHandler):
     """A webhook that adds a container with a probe."""
 
@@ -156,6 +181,8 @@ CASES = [
     a_token_ends_with_its_pod,
     the_cron_job_renews_the_certificate_under_the_same_ca,
     a_second_release_leaves_the_webhook_to_the_first,
+    a_strict_namespace_cannot_lose_its_agents_in_one_step,
+    a_rollback_restores_the_roles_of_namespaces,
     the_probes_of_a_later_sidecar_are_redirected,
     one_node_serves_150_reviews_at_once,
 ]
