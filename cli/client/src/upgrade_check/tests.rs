@@ -321,7 +321,7 @@ fn names_the_services_whose_calls_change() {
     let route = HeaderRoute { subset: Some(Subset { metadata: metadata("v=2") }), ..HeaderRoute::default() };
     let canary = Policy { header_routes: vec![route], ..Policy::default() };
     let plain = Policy::default;
-    let cases: [(&str, Policy, &[&str], &[&str]); 13] = [
+    let cases: [(&str, Policy, &[&str], &[&str]); 15] = [
         ("pay", window(""), &[], &["idempotency callers"]),
         ("pay", window("sub"), &[], &[]),
         ("http:pay", window("sub"), &[], &["idempotent methods"]),
@@ -345,6 +345,8 @@ fn names_the_services_whose_calls_change() {
             &["closed ports", "Kubernetes Services", "undeclared ports"],
         ),
         ("tcp:db", plain(), &["weft.dev/kubernetes=shop/db"], &["Kubernetes Services"]),
+        ("tcp:pod_port.80", plain(), &[""], &["pods' ports"]),
+        ("tcp:pod_port.80.cart", plain(), &[""], &[]),
     ];
     for (name, policy, instances, subjects) in cases {
         let mut state = unaffected();

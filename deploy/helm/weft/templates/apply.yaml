@@ -98,11 +98,9 @@ spec:
           args:
             - --server={{ include "weft.host" . }}:7400
             - apply
+            - --file=/apply/{{ ternary "workloads" "values" (eq $hook "post-rollback") }}.json
             - --wait={{ $waitSeconds }}s
-            {{- if eq $hook "post-rollback" }}
-            - --file=/apply/workloads.json
-            {{- else }}
-            - --file=/apply/values.json
+            {{- if ne $hook "post-rollback" }}
             - --file=/apply
             {{- range $key, $flag := dict "force" "--force" "prune" "--prune" "deleteTopics" "--delete-topics" }}
             {{- if get $apply $key }}

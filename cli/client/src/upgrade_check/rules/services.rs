@@ -114,6 +114,16 @@ pub(super) const RULES: &[Rule] = &[
         remedy: "let hosts and pods with egress rules reach the nodes on port 7400",
         find: None,
     },
+    Rule {
+        about: "pods' ports",
+        effect: "after finalizing, each of these services is divided by ServiceAccount, and only its roles apply to the parts",
+        remedy: "narrow its roles to tcp:pod_port.PORT.ACCOUNT, and move its policies there",
+        find: Some(|state| {
+            select(state, |service, _| {
+                service.name.split('.').count() == 2 && names::pod_port_of(&service.name).is_some()
+            })
+        }),
+    },
 ];
 
 /// Names the services that pass a test.
