@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt, split};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use weft_host::{Connection, FairShare, FairShares, Host};
 use weft_tunnel::messages::{self, CallerIdentity, GrantRequest, GrantResponse, PeerHello, PeerVerdict, peer_hello};
 
@@ -35,6 +35,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const REFUSAL_WAIT: Duration = Duration::from_millis(300);
 /// The time in which the caller must claim it.
 const GRANT_TTL: Duration = Duration::from_secs(15);
+/// After this, the caller has probably given up, so the workload's connection is closed. It counts towards the server's limit.
+const UNCLAIMED_TIME_MAX: Duration = Duration::from_secs(3);
 const QUEUE_MAX: usize = 256;
 
 /// Another agent's connection, or that of a node which relays for it.
@@ -171,13 +173,12 @@ impl Grants {
                 connected => server = connected.ok(),
             }
         }
-        let mut claiming = pin!(self.await_claim(response, &responses));
+        let mut claiming = pin!(self.await_claim(response, responses));
         let mut reconnects = dialled.is_some();
         let claim = tokio::select! {
             biased;
             claim = &mut claiming => claim,
-            // Its node has probably given up, and the connection would count towards the server's limit until the grant expires.
-            () = responses.closed(), if server.is_some() => {
+            () = sleep(UNCLAIMED_TIME_MAX), if server.is_some() => {
                 (server, reconnects) = (None, true);
                 claiming.await
             }
@@ -295,7 +296,7 @@ impl Grants {
         timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, source, dialled)).await?
     }
 
-    async fn await_claim(&self, response: GrantResponse, responses: &mpsc::Sender<GrantResponse>) -> Option<Claim> {
+    async fn await_claim(&self, response: GrantResponse, responses: mpsc::Sender<GrantResponse>) -> Option<Claim> {
         let mut secret = vec![0; 32];
         self.host.entropy(&mut secret);
         let (claim, claimed) = oneshot::channel();

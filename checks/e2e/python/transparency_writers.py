@@ -1,7 +1,6 @@
 """The cases of transparency.py with clients that only write, and so take a successful `connect` for delivery."""
 
 import contextlib
-import itertools
 import socket
 import time
 
@@ -64,7 +63,8 @@ def write_during_outage(address):
     for _ in range(10):
         unused.append(int(ask(ip("app0"), b"unused")))
         time.sleep(1)
-    assert not any(map(all, itertools.pairwise(unused))), f"the outage has left connections at the server: {unused}"
+    # An attempt that the repair interrupts can leave one, which the server's agent closes after 3 s.
+    assert max(unused) <= len(sent) and not any(unused[5:]), f"the outage has left connections at the server: {unused}"
     # An outage can outlast the agent's patience, so it must accept few.
     assert 1 <= len(sent) <= 12, sent
 

@@ -470,6 +470,8 @@ fn the_agent_admits_no_connection_without_a_grant() {
             panic!("the connection was not granted");
         };
 
+        // The grant outlasts the connection that the agent has opened for it.
+        sleep(ms(5_000)).await;
         let roots = Arc::new(weft_tls::roots_in(&route.ca_pem)?);
         let (direct, relayed) = (weft_tunnel::DIRECT_ALPN, weft_tunnel::RELAYED_ALPN);
         for (alpn, secret, is_admitted) in [
