@@ -99,10 +99,10 @@ def create_credentials(nodes):
     os.environ.update(WEFT_SERVER=urls(nodes), WEFT_TLS_CA="ca.pem")
 
 
-def start_node(node, seeds=NODES, settings=("raft.shards=2",), zone=None, environment=""):
-    settings = [*settings, "access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443", "api.trusted_proxies=[]"]
-    settings += ["storage.journal_slot_bytes=4MiB", "storage.ballast_bytes=0", "node.stop_timeout=60s"]
-    settings += [f"kafka.listen={ip(node)}:9092", f"thrift.listen={ip(node)}:7402", "handlers.webhook_local=false"]
+def start_node(node, seeds=NODES, settings=("raft.shards=2", "node.stop_timeout=60s"), zone=None, environment=""):
+    settings = [*settings, "access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443"]
+    settings += ["storage.journal_slot_bytes=4MiB", "storage.ballast_bytes=0"]
+    settings += [f"kafka.listen={ip(node)}:9092", f"thrift.listen={ip(node)}:7402"]
     for table in "api.tls", "api.public_tls", "kafka.tls", "thrift.tls":
         settings += [f"{table}.cert=ports/{node}.pem", f"{table}.key=ports/{node}.key"]
     flags = [f"--set {setting}" for setting in settings] + [f"--seed {ip(seed)}:7401" for seed in seeds]

@@ -41,6 +41,7 @@ RECOVERY_SECONDS_MAX = 300
 AGENT_TRUST_SECONDS = 35
 FOLLOW_SECONDS_MAX = 10
 DISK_PAUSE_SECONDS = 20
+OUTAGE_SECONDS = 60
 
 
 def results(client, since=0):
@@ -133,6 +134,36 @@ def a_rolling_restart_fails_no_request(shop):
             await_report_of([node])
             shop.start_nodes([node])
             await_health(PRIMARY)
+
+
+def undeclared_ports_work_for_a_minute_without_nodes(shop):
+    """Each use of Redis opens a connection."""
+    since = len(operations())
+    for node in PRIMARY:
+        shop.nodes[node].kill()
+        shop.nodes[node].wait()
+    time.sleep(OUTAGE_SECONDS)
+    visits = len(results("redis", since))
+    shop.start_nodes(PRIMARY)
+    await_progress()
+    await_health(PRIMARY)
+    errors = [it for it in operations(since) if "error" in it and it["client"] in ("redis", "database session")]
+    assert not errors, f"{len(errors)} requests failed: {errors[:8]}"
+    assert visits >= OUTAGE_SECONDS / 4, visits
+    assert len(set(results("database session", since))) == 1, "the database session was replaced"
+
+
+def a_link_that_stays_broken_fails_no_request(_):
+    first, second = PRIMARY[:2]
+    chains = [f"chain {hook} {{ type filter hook {hook} priority 0; ip {end} {ip(second)} drop; }};" for hook, end in (("input", "saddr"), ("output", "daddr"))]
+    try:
+        with planned():
+            run(first, "nft -f -", f"table ip broken {{ {' '.join(chains)} }}")
+            time.sleep(OUTAGE_SECONDS)
+        assert f"{first} cannot reach {second} directly" in json.dumps(query("cluster status"))
+    finally:
+        run(first, "nft flush ruleset")
+    await_health(PRIMARY)
 
 
 def an_application_deployment_fails_no_request(shop):
@@ -328,6 +359,8 @@ CASES = {
         the_deployment_passes_its_check,
         the_mirror_starts_on_existing_data_and_resumes_after_a_kill,
         a_rolling_restart_fails_no_request,
+        undeclared_ports_work_for_a_minute_without_nodes,
+        a_link_that_stays_broken_fails_no_request,
         an_application_deployment_fails_no_request,
         certificate_rotation_fails_no_request,
         a_damaged_disk_is_repaired_and_replaced,

@@ -19,7 +19,7 @@ pub(crate) type Args = harness::Args<Break>;
 /// Runs the check. With a fault, it runs only the steps that must detect it.
 pub(crate) fn run(args: &Args) -> Report {
     let cases = match args.how {
-        None => 14,
+        None => 16,
         Some(Break::Abrupt) => 2,
         Some(Break::Unplanned) => 4,
     };
