@@ -1,6 +1,7 @@
 """The cases of transparency.py with clients that only write, and so take a successful `connect` for delivery."""
 
 import contextlib
+import itertools
 import socket
 import time
 
@@ -45,6 +46,8 @@ def write_during_outage(address):
     assert responds(address)
     run("app0", "nft delete table ip cut")
     time.sleep(6)
+    # An earlier case can leave a connection whose end an outage has delayed.
+    until(lambda: ask(ip("app0"), b"unused") == b"0")
     with contextlib.ExitStack() as stack:
         with unplugged("app0"):
             began = time.monotonic()
@@ -63,8 +66,7 @@ def write_during_outage(address):
     for _ in range(10):
         unused.append(int(ask(ip("app0"), b"unused")))
         time.sleep(1)
-    # An attempt that the repair interrupts can leave one, which the server's agent closes after 3 s.
-    assert max(unused) <= len(sent) and not any(unused[5:]), f"the outage has left connections at the server: {unused}"
+    assert not any(map(all, itertools.pairwise(unused))), f"the outage has left connections at the server: {unused}"
     # An outage can outlast the agent's patience, so it must accept few.
     assert 1 <= len(sent) <= 12, sent
 
