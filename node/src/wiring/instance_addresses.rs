@@ -12,7 +12,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::names;
+use weft_cluster_registry::registry::{has_verified_agent, names};
 use weft_net::endpoint::{Dialer, InstanceEndpoint};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_tunnel::AGENT_DOMAIN;
@@ -49,11 +49,6 @@ pub(super) fn is_checked_at(instance: &InstanceRecord, ip: IpAddr) -> bool {
     (instance.healthy || instance.is_busy) && is_registered_at(instance, ip)
 }
 
-/// Returns whether an instance was healthy at `ip` after its last registration, and no longer is.
-fn has_failed_at(instance: &InstanceRecord, ip: IpAddr) -> bool {
-    !instance.healthy && instance.health_since_ms > instance.registered_ms && is_registered_at(instance, ip)
-}
-
 fn is_registered_at(instance: &InstanceRecord, ip: IpAddr) -> bool {
     has_agent(instance) && instance.address.parse::<SocketAddr>().is_ok_and(|address| address.ip() == ip)
 }
@@ -81,7 +76,7 @@ impl AddressVerifier {
         match join_all(probes).await.into_iter().position(|has_passed| has_passed) {
             Some(position) => Some(probed[position]),
             // Its callers must be refused, and not fall back to plaintext.
-            None => claimants.iter().copied().find(|instance| has_failed_at(instance, ip)),
+            None => claimants.iter().copied().find(|it| has_verified_agent(it) && is_registered_at(it, ip)),
         }
     }
 
@@ -114,27 +109,5 @@ impl AddressVerifier {
         probes.retain(|_, probe| Instant::now() < probe.expires_at);
         probes.insert(key, Probe { has_passed: result.is_ok(), expires_at: Instant::now() + ttl });
         result.is_ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lost_instance_keeps_only_an_address_at_which_it_was_healthy() {
-        let lost = InstanceRecord {
-            address: "10.0.0.1:7410".into(),
-            tls: true,
-            tls_name: format!("db{AGENT_DOMAIN}"),
-            registered_ms: 1,
-            health_since_ms: 2,
-            ..InstanceRecord::default()
-        };
-        let own = IpAddr::from([10, 0, 0, 1]);
-        assert!(has_failed_at(&lost, own) && !has_failed_at(&lost, [10, 0, 0, 2].into()));
-        for registered_ms in [2, 3] {
-            assert!(!has_failed_at(&InstanceRecord { registered_ms, ..lost.clone() }, own), "it may never have passed");
-        }
     }
 }

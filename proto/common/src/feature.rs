@@ -168,4 +168,6 @@ features! {
     TenantScopes = 7,
     /// The name of a Kubernetes Service's port does not select its protocol.
     UndeclaredPorts = 7,
+    /// The registry remembers across registrations that an instance's agent has responded at its address.
+    VerifiedAddresses = 7,
 }

@@ -83,8 +83,8 @@ pub use restored_topics::create_restored_topic;
 pub use schedules::schedule_partition;
 pub use services::{
     ADDRESSES_KEY, ADDRESSES_MAX, DRAINING_KEY, HttpKey, POLICIES_BYTES_MAX, SUBSETS_MAX, Service, UNREADY_KEY,
-    check_put, check_service_settings, check_subsets, claimed_addresses, configure_command, is_draining,
-    is_same_method, is_unready,
+    check_put, check_service_settings, check_subsets, claimed_addresses, configure_command, has_verified_agent,
+    is_draining, is_same_method, is_unready,
 };
 pub(crate) use shards::rebuilding_node;
 pub use shards::{involved_replicas, wanted_replicas};

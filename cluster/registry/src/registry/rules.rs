@@ -35,6 +35,7 @@ fn without_health(instance: &std::sync::Arc<InstanceRecord>) -> InstanceRecord {
         reason: String::new(),
         health_since_ms: 0,
         registered_ms: 0,
+        was_verified: false,
         ..instance
     }
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -22,7 +23,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{Balance, Error, ErrorCode};
 
 pub(super) use addresses::AddressIndex;
-pub use addresses::{ADDRESSES_KEY, ADDRESSES_MAX, claimed_addresses};
+pub use addresses::{ADDRESSES_KEY, ADDRESSES_MAX, claimed_addresses, has_verified_agent};
 pub use check::{HttpKey, check_put};
 pub use configure::{check_service_settings, configure_command};
 pub(super) use destinations::DestinationIndex;
@@ -232,7 +233,10 @@ impl State {
         instance.namespace = namespace;
         instance.service = name;
         instance.registered_ms = self.log_time.0;
-        let before = self.instance(InstanceId(instance.id)).filter(|before| before.healthy == instance.healthy);
+        let before = self.instance(InstanceId(instance.id));
+        instance.was_verified =
+            self.supports(Feature::VerifiedAddresses) && before.is_some_and(|before| has_verified_agent(before));
+        let before = before.filter(|before| before.healthy == instance.healthy);
         instance.health_since_ms = before.map_or_else(|| self.health_changes_at(), |before| before.health_since_ms);
         record.thrift_sessions = self.resolve_thrift_sessions(&record, Some(&instance));
         self.put_service(record);

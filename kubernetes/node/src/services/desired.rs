@@ -207,8 +207,6 @@ impl DesiredState {
         }
         let endpoints = endpoints::of_port(source.service, source.slices, &offer.port);
         offer.servers.extend(source.registering_principals(&offer, &endpoints, context.agents));
-        let without_service = source.account_port_name(&offer, &endpoints, context.agents);
-        offer.port_names.extend(without_service.filter(|name| is_listed(tenancy.registered, namespace, name)));
         let origin = &source.origin();
         if let Err(denial) = tenancy.place(namespace, &mut offer) {
             // A fault would keep the instances that the Service already has there.
@@ -396,6 +394,7 @@ fn settings(instance: &InstanceRecord) -> InstanceRecord {
         reason: String::new(),
         registered_ms: 0,
         health_since_ms: 0,
+        was_verified: false,
         ..instance.clone()
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 use weft_cluster_base::ids::InstanceId;
+use weft_common::instance_metadata::AGENT_DOMAIN;
 use weft_proto::internal::v1::InstanceRecord;
 
 use super::Service;
@@ -17,6 +18,12 @@ use crate::registry::State;
 pub const ADDRESSES_KEY: &str = "weft.addresses";
 /// The maximum number of addresses of an instance. Further ones are ignored.
 pub const ADDRESSES_MAX: usize = 16;
+
+/// Returns whether a health check has ever reached an instance's agent at its registered address.
+pub fn has_verified_agent(instance: &InstanceRecord) -> bool {
+    let was_healthy = instance.health_since_ms > instance.registered_ms || instance.was_verified;
+    instance.tls && instance.tls_name.ends_with(AGENT_DOMAIN) && (instance.healthy || was_healthy)
+}
 
 /// Returns the addresses that an instance claims, without those that mean another machine on each host.
 pub fn claimed_addresses(instance: &InstanceRecord) -> impl Iterator<Item = SocketAddr> {

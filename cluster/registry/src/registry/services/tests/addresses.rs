@@ -12,6 +12,31 @@ fn claimants(log: &Log, address: &str) -> Vec<u64> {
 }
 
 #[test]
+fn an_agent_stays_verified_when_it_registers_again_as_unhealthy() {
+    // Each letter is a registration, in upper case if it is healthy: with an agent, or plain.
+    for (level, registrations, expected) in
+        [(7, "Aaa", true), (7, "aa", false), (7, "Pa", false), (7, "Ap", false), (7, "Appa", false), (6, "Aa", false)]
+    {
+        let mut log = Log::bootstrapped_at(level);
+        for letter in registrations.chars() {
+            let tls = letter.eq_ignore_ascii_case(&'a');
+            let instance = InstanceRecord {
+                home: 1,
+                address: "10.0.0.1:7410".into(),
+                tls,
+                tls_name: if tls { "db.agent.weft.invalid".into() } else { String::new() },
+                healthy: letter.is_uppercase(),
+                was_verified: true,
+                ..Default::default()
+            };
+            log.2 += 1_000;
+            log.ok(put_with("tcp:db", &[], instance));
+        }
+        assert_eq!(has_verified_agent(log.0.instance(InstanceId(1)).expect("registered")), expected, "{registrations}");
+    }
+}
+
+#[test]
 fn claims_follow_registrations() {
     let mut log = Log::bootstrapped_at(5);
     log.ok(claim("http:a", "10.0.0.1:80 [fd00::1]:80 junk 127.0.0.1:80 [::]:80"));
