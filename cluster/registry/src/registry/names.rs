@@ -137,9 +137,9 @@ pub fn pod_port_service(prefix: &str, port: u16) -> String {
     format!("{prefix}{POD_PORT}.{port}")
 }
 
-/// Returns the name of the TCP service for that port of one ServiceAccount's pods, or `None` if it would be too long.
-pub fn account_port_service(port: u16, service_account: &str) -> Option<String> {
-    Some(format!("{}.{service_account}", pod_port_service(TCP, port))).filter(|it| check_service("service", it).is_ok())
+/// Returns the name of the TCP service for that port of one workload's pods, or `None` if that is no valid name.
+pub fn workload_port_service(port: u16, workload: &str) -> Option<String> {
+    Some(format!("{}.{workload}", pod_port_service(TCP, port))).filter(|it| check_service("service", it).is_ok())
 }
 
 /// The inverse of those two for TCP. Only closed ports have another protocol.

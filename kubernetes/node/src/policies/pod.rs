@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
-use crate::objects::{AGENT_LABEL, Container, Labels, Pod, is_tcp};
+use crate::objects::{AGENT_LABEL, Container, Labels, Pod, is_tcp, items, text};
 
 /// The name of the container that `weft inject` adds.
 const AGENT_CONTAINER: &str = "weft-agent";
@@ -26,6 +26,8 @@ pub(crate) struct PodFacts {
     /// The numbers of all TCP ports that the containers declare, except the agent's.
     pub(crate) declared_ports: Vec<u16>,
     pub(crate) service_account: String,
+    /// The name that the pod shares with its replicas and replacements.
+    pub(crate) workload: String,
     /// Whether the pod's agent runs with `--serve-pod`, and so leaves its ports to service discovery.
     pub(crate) is_discovered: bool,
     /// The services that the pod's agent registers itself, each with the application's port.
@@ -51,6 +53,7 @@ impl PodFacts {
         let tcp_ports = tcp_ports.filter_map(|port| Some((&port.name, u16::try_from(port.container_port).ok()?)));
         let flags = agents.iter().flat_map(|agent| &agent.args);
         PodFacts {
+            workload: workload_of(&metadata).to_owned(),
             namespace: metadata.namespace.unwrap_or_default(),
             name: metadata.name.unwrap_or_default(),
             uid: metadata.uid.unwrap_or_default(),
@@ -81,9 +84,42 @@ impl PodFacts {
     }
 }
 
+/// Returns the name of a pod's controller, or else its own. A Deployment adds a hash to the name of each ReplicaSet, and a CronJob
+/// the minutes since 1970 to that of each Job.
+fn workload_of(metadata: &ObjectMeta) -> &str {
+    let Some(owner) = items(&metadata.owner_references).iter().find(|owner| owner.controller == Some(true)) else {
+        return text(&metadata.name);
+    };
+    match (&*owner.kind, owner.name.rsplit_once('-')) {
+        ("ReplicaSet", Some((deployment, _))) => deployment,
+        ("Job", Some((cron_job, minutes))) if minutes.len() == 8 && minutes.parse::<u32>().is_ok() => cron_job,
+        _ => &owner.name,
+    }
+}
+
 /// Parses `--serve=SERVICE=[IP:]PORT[,CHECK]`, as `weft inject` of release 0.5 wrote it.
 fn served_port(flag: &str) -> Option<(String, u16)> {
     let (service, rest) = flag.strip_prefix("--serve=")?.split_once('=')?;
     let port = rest.split(',').next()?.rsplit(':').next()?;
     Some((service.to_owned(), port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_workload_keeps_its_name_through_rollouts_and_runs() {
+        for (kind, name, expected) in [
+            ("ReplicaSet", "web-2-5d8f7c9b6", "web-2"),
+            ("StatefulSet", "db-2", "db-2"),
+            ("Job", "report-29993090", "report"),
+            ("Job", "migrate-2", "migrate-2"),
+        ] {
+            let owner =
+                serde_json::json!({"apiVersion": "v1", "kind": kind, "name": name, "uid": "1", "controller": true});
+            let metadata = serde_json::from_value(serde_json::json!({"ownerReferences": [owner]})).expect("metadata");
+            assert_eq!(workload_of(&metadata), expected);
+        }
+    }
 }

@@ -125,6 +125,15 @@ impl<'a> ServiceOffer<'a> {
             let (selector, name) = entry.split_once('=').ok_or_else(invalid)?;
             offers.push(offer(vec![name.trim().to_owned()], port(ports, selector.trim()).map_err(|_| invalid())?));
         }
+        for (own, number) in offers.iter().flat_map(|offer| offer.names.iter().map(|own| (own, offer.number))) {
+            let is_other_port = |holder: &i32| *holder != number && ports.iter().any(|port| port.port == *holder);
+            if let Some(holder) = registered.holder_of(own).filter(|holder| is_other_port(holder) && is_listed(own)) {
+                return Err(format!(
+                    "an annotation gives port {number} the name {own}, by which roles permit port {holder}: choose another name, \
+                     or first remove it from those roles"
+                ));
+            }
+        }
         // A ClusterIP leads to one service, so a port with several needs another for its unmodified clients.
         let is_named = |port: &ServicePort| offers.iter().any(|it| it.port == text(&port.name) && it.names.len() == 1);
         let unnamed =

@@ -69,6 +69,12 @@ impl<'a> PortNames<'a> {
         }
     }
 
+    /// Returns the number of the port that has a name without an annotation, or for which it is reserved.
+    pub(super) fn holder_of(&self, name: &str) -> Option<i32> {
+        let declaration = self.declarations.get(name)?;
+        self.numbers[name].filter(|_| declaration.is_implicit || declaration.origins.is_empty())
+    }
+
     /// Returns the TCP service that a port is now.
     pub(super) fn tcp_name_of(&self, port: &ServicePort) -> Option<&'a str> {
         let is_port =

@@ -215,7 +215,7 @@ def pod_addresses_are_encrypted_and_loopback_stays_private() -> None:
     deploy(server("peer", ports=declared), service("peer", clusterIP="None", ports=PORTS[1:]), leak)
     name, ip = pod_of("peer")
     client_ip = pod_of("client", "front")[1]
-    until(lambda: all(it in admin("service list") for it in ("tcp:peer", "tcp:leak", f"tcp:pod_port.{SECOND_HTTP_PORT}.default")))
+    until(lambda: all(it in admin("service list") for it in ("tcp:peer", "tcp:leak", f"tcp:pod_port.{SECOND_HTTP_PORT}.peer")))
     until(lambda: line("peer.back") != "failed")
 
     with capture() as packets:

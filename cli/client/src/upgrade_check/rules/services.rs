@@ -116,8 +116,8 @@ pub(super) const RULES: &[Rule] = &[
     },
     Rule {
         about: "pods' ports",
-        effect: "after finalizing, each of these services is divided by ServiceAccount, and only its roles apply to the parts",
-        remedy: "narrow its roles to tcp:pod_port.PORT.ACCOUNT, and move its policies there",
+        effect: "after finalizing, each of these services is divided by workload, and only its roles apply to the parts",
+        remedy: "narrow its roles to tcp:pod_port.PORT.WORKLOAD, and move its policies there",
         find: Some(|state| {
             select(state, |service, _| {
                 service.name.split('.').count() == 2 && names::pod_port_of(&service.name).is_some()

@@ -13,7 +13,8 @@ use weft_proto::v1::Balance;
 
 use super::{Context, DesiredState, ORIGIN};
 use crate::objects::{AGENT_LABEL, EndpointSlice, Labels, Service, text};
-use crate::services::agents::{Agents, Server};
+use crate::policies::PodFacts;
+use crate::services::agents::{Agents, AnnouncedPod, Server};
 use crate::services::endpoints::{PortEndpoint, Readiness, ZONE_DEFAULT, of_port};
 use crate::services::labels::add_labels;
 use crate::services::membership::{Membership, Registered};
@@ -68,27 +69,6 @@ impl<'a> Source<'a> {
             }
         }
         principals
-    }
-
-    /// Returns the name that all instances of an offer would have without the Service, if they share one.
-    pub(super) fn account_port_name(
-        self,
-        offer: &ServiceOffer<'_>,
-        endpoints: &[PortEndpoint<'a>],
-        agents: &Agents<'a>,
-    ) -> Option<String> {
-        let mut shared = BTreeSet::new();
-        for endpoint in endpoints {
-            match self.server(endpoint, &offer.names[0], agents) {
-                Server::Announced(announced) => {
-                    shared.insert((endpoint.address.port(), &announced.pod.service_account))
-                }
-                Server::Unannounced => continue,
-                Server::Direct | Server::Registering(_) => return None,
-            };
-        }
-        let (port, account) = shared.pop_first().filter(|_| shared.is_empty())?;
-        names::account_port_service(port, account)
     }
 
     /// Returns whether kube-proxy chooses only the pods on the caller's machine, which nodes cannot do.
@@ -218,49 +198,67 @@ impl DesiredState {
         }
     }
 
-    /// Adds the ports of pods with agents that are no instance of a Service. Callers reach them at the pod's address.
+    /// Adds the ports of pods with agents under names of their own. Callers reach those at the pod's address.
     pub(super) fn add_pod_ports(&mut self, slices: &[Arc<EndpointSlice>], context: Context<'_>) {
-        let instances = self.instances.values().flat_map(|put| &put.instance);
-        let served: BTreeSet<(&str, u32)> = instances.map(|instance| (&*instance.address, instance.pod_port)).collect();
-        let mut ports = context.agents.ports(&Vec::from_iter(slices.iter().map(Arc::as_ref)));
-        ports.retain(|(announced, port)| !served.contains(&(&*announced.agent.address, u32::from(*port))));
+        // For each agent's address and port behind a Service, whether it is declared as anything but TCP.
+        let mut served = BTreeMap::<(String, u32), bool>::new();
+        for ((_, service, address), put) in &self.instances {
+            let port = put.instance.as_ref().map_or(0, |instance| instance.pod_port);
+            *served.entry((address.clone(), port)).or_default() |= !service.starts_with(names::TCP);
+        }
 
         let registry = context.tenancy.registered;
-        for (announced, port) in ports {
-            let namespace = &announced.pod.namespace;
-            let metadata = BTreeMap::from([(ORIGIN.to_owned(), format!("{namespace}/pods/{}", announced.pod.name))]);
+        for (announced, port) in context.agents.ports(&Vec::from_iter(slices.iter().map(Arc::as_ref))) {
+            let AnnouncedPod { pod, agent } = announced;
+            let is_in_role = |name: &String| is_listed(registry, &pod.namespace, name);
+            let of_all_pods = names::pod_port_service(names::TCP, port);
+            let of_workload = names::workload_port_service(port, &pod.workload)
+                .filter(|_| registry.supports(Feature::UndeclaredPorts));
             // Over TCP, callers could forge `weft-principal`. At an open port, they can do so anyway.
-            let is_http = !is_port_open(announced.agent, port)
-                && self.request_ports.contains(&(announced.agent.address.clone(), port));
-            let of_all_pods = names::pod_port_service(if is_http { names::HTTP } else { names::TCP }, port);
-            let service = names::account_port_service(port, &announced.pod.service_account)
-                .filter(|_| !is_http && registry.supports(Feature::UndeclaredPorts))
-                .unwrap_or_else(|| of_all_pods.clone());
-            let has_other_name = service != of_all_pods && is_listed(registry, namespace, &of_all_pods);
-            if is_http || has_other_name {
+            let is_http = !is_port_open(agent, port) && self.request_ports.contains(&(agent.address.clone(), port));
+
+            let is_served = served.get(&(agent.address.clone(), port.into()));
+            let mut as_http = |tcp_name: String, is_covered_by_role: bool| {
+                let service = tcp_name.replacen(names::TCP, names::HTTP, 1);
                 let declaration = ServiceDeclaration {
-                    origins: vec![format!("{namespace}/{}", names::POD_PORT)],
-                    is_implicit: is_http,
-                    port_names: Vec::from_iter(has_other_name.then_some(of_all_pods)),
+                    origins: vec![format!("{}/{}", pod.namespace, names::POD_PORT)],
+                    is_implicit: true,
+                    port_names: Vec::from_iter(is_covered_by_role.then_some(tcp_name)),
                     ..ServiceDeclaration::default()
                 };
-                self.services.insert((namespace.clone(), service.clone()), declaration);
-            }
-
-            let mut put = PutInstance {
-                namespace: namespace.clone(),
-                service,
-                grpc_services: Vec::new(),
-                instance: Some(InstanceRecord { metadata, zone: ZONE_DEFAULT.into(), ..InstanceRecord::default() }),
+                self.services.insert((pod.namespace.clone(), service.clone()), declaration);
+                service
             };
-            announced.route(&mut put, port);
-            let key = (put.namespace.clone(), put.service.clone(), announced.agent.address.clone());
-            match check_put(put) {
-                Ok(put) => drop(self.instances.insert(key, put)),
-                Err(error) => {
-                    drop(self.warnings.insert(format!("pod {namespace}/{}", announced.pod.name), error.message))
+            let services = match (is_served, of_workload) {
+                // A new Service must not end a permission.
+                (Some(is_declared), Some(of_workload)) if is_in_role(&of_workload) => {
+                    vec![if *is_declared || is_http { as_http(of_workload, true) } else { of_workload }]
                 }
+                (Some(_), _) => Vec::new(),
+                (None, _) if is_http => vec![as_http(of_all_pods, false)],
+                (None, Some(of_workload)) if is_in_role(&of_all_pods) => vec![of_workload, of_all_pods],
+                (None, of_workload) => vec![of_workload.unwrap_or(of_all_pods)],
+            };
+            for service in services {
+                self.add_pod_port(announced, port, service);
             }
+        }
+    }
+
+    fn add_pod_port(&mut self, announced: AnnouncedPod<'_>, port: u16, service: String) {
+        let PodFacts { namespace, name, .. } = announced.pod;
+        let metadata = BTreeMap::from([(ORIGIN.to_owned(), format!("{namespace}/pods/{name}"))]);
+        let mut put = PutInstance {
+            namespace: namespace.clone(),
+            service,
+            grpc_services: Vec::new(),
+            instance: Some(InstanceRecord { metadata, zone: ZONE_DEFAULT.into(), ..InstanceRecord::default() }),
+        };
+        announced.route(&mut put, port);
+        let key = (put.namespace.clone(), put.service.clone(), announced.agent.address.clone());
+        match check_put(put) {
+            Ok(put) => drop(self.instances.insert(key, put)),
+            Err(error) => drop(self.warnings.insert(format!("pod {namespace}/{name}"), error.message)),
         }
     }
 }

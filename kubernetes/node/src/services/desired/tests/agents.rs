@@ -1,8 +1,10 @@
 //! Services whose pods have agents, from their first agent to their last.
 
-use weft_cluster_registry::registry::{claimed_addresses, is_draining};
+use weft_cluster_registry::access::lists_service;
+use weft_cluster_registry::registry::{Service as RegisteredService, claimed_addresses, is_draining};
 use weft_declarative::rehearse;
 use weft_proto::internal::v1::{PodAgent, RemoveInstance};
+use weft_proto::v1::{Permission, Role};
 
 use super::*;
 use crate::policies::PodFacts;
@@ -10,6 +12,21 @@ use crate::policies::PodFacts;
 const READY: &str = r#"{"ready": true}"#;
 const UNREADY: &str = r#"{"ready": false}"#;
 const TERMINATING: &str = r#"{"ready": false, "serving": true, "terminating": true}"#;
+
+fn role_that_calls(service: &str) -> Role {
+    Role {
+        name: "caller".into(),
+        allows: vec![Permission::Call.into()],
+        namespaces: vec!["shop".into()],
+        services: vec![service.into()],
+        ..Role::default()
+    }
+}
+
+fn covers(role: &Role, service: &RegisteredService) -> bool {
+    let others = service.record().declaration.iter().flat_map(|declaration| &declaration.port_names);
+    others.chain([&service.record().name]).any(|name| lists_service(role, "shop", name))
+}
 
 /// The namespace `shop`, whose pod `pN` has the address `10.1.0.N`.
 struct Shop {
@@ -20,6 +37,8 @@ struct Shop {
     leaving_for: Duration,
     /// Whether the nodes' health checks reach pods without an agent.
     reaches_plain_pods: bool,
+    /// The Services whose annotations must be rejected.
+    faulty: Vec<&'static str>,
 }
 
 impl Shop {
@@ -32,14 +51,18 @@ impl Shop {
             pods: Vec::new(),
             leaving_for: Duration::ZERO,
             reaches_plain_pods: true,
+            faulty: Vec::new(),
         }
     }
 
     /// Adds a pod whose agent has these flags.
     fn start(&mut self, number: u8, flags: &[&str]) {
         let agent = json!({"name": "weft-agent", "restartPolicy": "Always", "args": flags});
+        let name = format!("app-{number}-5d8f7c9b6");
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": name, "uid": "1", "controller": true});
         let pod = json!({
-            "metadata": {"namespace": "shop", "name": format!("p{number}")},
+            "metadata": {"namespace": "shop", "name": format!("p{number}"), "ownerReferences": [owner]},
             "spec": {"serviceAccountName": "cart", "initContainers": [agent]},
             "status": {"podIP": format!("10.1.0.{number}")},
         });
@@ -88,7 +111,7 @@ impl Shop {
         let labels = &|_: &str, _: &str| Some(Default::default());
         let context = Context { labels, agents, tenancy: tenancy(&registered), leaving_for };
         let wanted = DesiredState::of(&self.services, &self.slices, context);
-        assert_eq!(wanted.faults, BTreeMap::new());
+        assert_eq!(Vec::from_iter(wanted.faults.keys()), self.faulty);
 
         let mut commands = Vec::from_iter(wanted.declarations(&registered).into_iter().map(Command::DeclareService));
         let InstanceChanges { gone, put } = wanted.changes(&registered);
@@ -388,8 +411,6 @@ fn a_role_with_methods_locks_out_no_caller_of_a_closed_tcp_port() {
 
 #[test]
 fn a_role_keeps_its_port_through_every_change_of_the_service() {
-    use weft_cluster_registry::access::lists_service;
-    use weft_proto::v1::{Permission, Role};
     // Each version of the Service lists its ports. `=` annotates one as HTTP and `+` as TCP, and `-` deletes the Service. Lower ports lead to
     // the pods' port 80.
     for (called, versions, expected) in [
@@ -411,13 +432,7 @@ fn a_role_keeps_its_port_through_every_change_of_the_service() {
         ("tcp:cart.80", "90 80, 90 70, 90 70 80", "80"),
         ("tcp:cart.90", "90 80, 70", ""),
     ] {
-        let role = Role {
-            name: "caller".into(),
-            allows: vec![Permission::Call.into()],
-            namespaces: vec!["shop".into()],
-            services: vec![called.into()],
-            ..Role::default()
-        };
+        let role = role_that_calls(called);
         let mut shop = Shop::new();
         shop.at_level_7(|state| state.roles.push(role.clone()));
         shop.start_announced(1, true);
@@ -436,11 +451,8 @@ fn a_role_keeps_its_port_through_every_change_of_the_service() {
             assert!((0..6).any(|_| shop.reconcile() == 0), "{versions}: the registry keeps changing");
         }
 
-        let is_admitted = |port: &&str| {
-            let Some(service) = shop.state.service_at("shop", &format!("cart:{port}")) else { return false };
-            let others = service.record().declaration.iter().flat_map(|declaration| &declaration.port_names);
-            others.chain([&service.record().name]).any(|name| lists_service(&role, "shop", name))
-        };
+        let is_admitted =
+            |port: &&str| shop.state.service_at("shop", &format!("cart:{port}")).is_some_and(|it| covers(&role, it));
         assert_eq!(
             String::from_iter(["70", "80", "90"].into_iter().filter(is_admitted)),
             expected,
@@ -450,40 +462,54 @@ fn a_role_keeps_its_port_through_every_change_of_the_service() {
 }
 
 #[test]
-fn a_role_for_the_port_of_a_service_account_outlasts_its_services() {
-    use weft_cluster_registry::access::lists_service;
-    use weft_proto::v1::{Permission, Role};
-    // The pod 2 has another ServiceAccount. Each step lists the endpoints of the Service, and the pods that the role admits to.
+fn a_role_for_the_port_of_a_workload_covers_it_alone_whatever_services_exist() {
+    // The pods share a ServiceAccount. Each step lists the endpoints of the Service, and the pods that the role admits to.
     for (called, steps) in [
-        ("tcp:pod_port.8081.cart", [("", "1"), ("1", "1"), ("2", "1"), ("12", ""), ("", "1")]),
+        ("tcp:pod_port.8081.app-1", [("", "1"), ("1", "1"), ("2", "1"), ("12", "1"), ("", "1")]),
         ("tcp:pod_port.8081", [("", "12"), ("1", "2"), ("2", "1"), ("12", ""), ("", "12")]),
     ] {
-        let role = Role {
-            name: "caller".into(),
-            allows: vec![Permission::Call.into()],
-            namespaces: vec!["shop".into()],
-            services: vec![called.into()],
-            ..Role::default()
-        };
+        let role = role_that_calls(called);
         let mut shop = Shop::new();
         shop.at_level_7(|state| state.roles.push(role.clone()));
         for number in [1, 2] {
             shop.start_announced(number, true);
             shop.pods[usize::from(number) - 1].declared_ports = vec![8081];
         }
-        shop.pods[1].service_account = "worker".into();
-        for (endpoints, expected) in steps {
-            shop.select(&Vec::from_iter(endpoints.bytes().map(|digit| (digit - b'0', READY))));
+        let admitted = |shop: &Shop| {
             let is_admitted = |pod: &char| {
                 let address = format!("10.1.0.{pod}:8081").parse().expect("an address");
-                shop.state.instances_claiming(address).any(|instance| {
-                    let record = shop.state.service("shop", &instance.service).expect("registered").record();
-                    let others = record.declaration.iter().flat_map(|declaration| &declaration.port_names);
-                    others.chain([&record.name]).any(|name| lists_service(&role, "shop", name))
-                })
+                let mut claimants = shop.state.instances_claiming(address);
+                claimants.any(|it| covers(&role, shop.state.service("shop", &it.service).expect("registered")))
             };
-            assert_eq!(String::from_iter("12".chars().filter(is_admitted)), expected, "{called}: {endpoints}");
+            String::from_iter("12".chars().filter(is_admitted))
+        };
+        for (endpoints, expected) in steps {
+            shop.select(&Vec::from_iter(endpoints.bytes().map(|digit| (digit - b'0', READY))));
+            assert_eq!(admitted(&shop), expected, "{called}: {endpoints}");
         }
+
+        let ports = json!([{"name": "web", "port": 81}]);
+        shop.services = vec![service("cart", json!({"weft.dev/ports": "81=http:cart"}), ports)];
+        shop.select(&[(1, READY), (2, READY)]);
+        assert_eq!(admitted(&shop), if called.ends_with("app-1") { "1" } else { "" }, "{called}");
+        assert!(shop.state.instances().all(|it| it.service.starts_with("http:")), "a declared port has a TCP route");
+    }
+}
+
+#[test]
+fn an_annotation_cannot_take_the_name_by_which_a_role_permits_another_port() {
+    let mut shop = Shop::new();
+    shop.at_level_7(|state| state.roles.push(role_that_calls("tcp:cart")));
+    shop.start_announced(1, true);
+    shop.select(&[(1, READY)]);
+
+    let ports = json!([{"name": "web", "port": 81}, {"name": "other", "port": 90}]);
+    for (annotation, faulty) in [("90=tcp:cart", vec!["shop/cart"]), ("90=tcp:cart.90", vec![])] {
+        shop.services = vec![service("cart", json!({"weft.dev/ports": annotation}), ports.clone())];
+        shop.faulty = faulty;
+        shop.select(&[(1, READY)]);
+        assert_eq!(shop.name_at("cart:81"), "tcp:cart");
+        assert_eq!(shop.state.service("shop", "tcp:cart.90").is_some(), shop.faulty.is_empty());
     }
 }
 
