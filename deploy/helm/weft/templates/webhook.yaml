@@ -26,6 +26,11 @@
 {{- range compact (splitList "," (default "" (.Values.config.kubernetes).namespaces)) }}
 {{- $namespaces = append $namespaces (trim .) }}
 {{- end }}
+{{- /* The nodes need the pods of the excluded namespaces in order to start. */}}
+{{- $served := list (dict "key" "kubernetes.io/metadata.name" "operator" "NotIn" "values" (list "kube-system" .Release.Namespace)) }}
+{{- with $namespaces }}
+{{- $served = append $served (dict "key" "kubernetes.io/metadata.name" "operator" "In" "values" .) }}
+{{- end }}
 {{- /* The API server does not retry a webhook. It asks a ready node first, and then any node, so that neither a restart nor the
 loss of a quorum keeps pods from being created. */}}
 {{- $routes := list (dict "suffix" "inject" "failure" "Ignore") (dict "suffix" "inject-any" "failure" "Fail") }}
@@ -69,11 +74,7 @@ webhooks:
     namespaceSelector:
       matchExpressions:
         - {key: weft.dev/inject, operator: In, values: [{{ $label | quote }}]}
-        # The nodes need the pods of these namespaces in order to start.
-        - {key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system, {{ $.Release.Namespace | quote }}]}
-        {{- with $namespaces }}
-        - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
-        {{- end }}
+        {{- toYaml $served | nindent 8 }}
     matchConditions:
       - name: needs-a-patch
         expression: >-
@@ -94,6 +95,8 @@ metadata:
   labels: {{- include "weft.labels" . | nindent 4 }}
 spec:
   matchConstraints:
+    namespaceSelector:
+      matchExpressions: {{- toYaml $served | nindent 8 }}
     resourceRules:
       - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [UPDATE]}
   validations:
