@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use weft_cluster_agent::NodeLink;
-use weft_host::Tasks;
 use weft_tunnel::TunnelRequest;
 
+use crate::AgentTasks;
 use crate::bypasses::MeshAddresses;
 use crate::capture::{CaptureRules, RulesState, RulesUpdate};
 use crate::services::{IfUnknown, ServiceDialer};
@@ -53,7 +53,7 @@ pub(crate) struct Gates {
     services: Arc<ServiceDialer>,
     rules: Option<Arc<dyn CaptureRules>>,
     mesh_addresses: Arc<MeshAddresses>,
-    tasks: Tasks,
+    tasks: AgentTasks,
     redirected: WeakMap<SocketAddr, Gate>,
     /// The refused addresses, each with the request that reaches it.
     refused: Mutex<BTreeMap<SocketAddr, TunnelRequest>>,
@@ -90,7 +90,7 @@ impl Gates {
         services: Arc<ServiceDialer>,
         rules: Option<Arc<dyn CaptureRules>>,
         mesh_addresses: Arc<MeshAddresses>,
-        tasks: Tasks,
+        tasks: AgentTasks,
     ) -> Gates {
         let counting = Arc::new(Semaphore::new(COUNTED_PER_SECOND));
         Gates {
@@ -145,7 +145,7 @@ impl Gates {
             && let Ok(permit) = self.counting.clone().try_acquire_owned()
         {
             let control = self.services.control.clone();
-            self.tasks.spawn("refused connection", async move {
+            self.tasks.all.spawn("refused connection", async move {
                 // A grant would leave an unused connection at the server.
                 if control.would_fail(&request, IfUnknown::LeavesMesh).await {
                     drop(control.open(&request).await);
@@ -213,7 +213,7 @@ impl Gate {
             refused.insert(self.address, request.clone());
             self.change(Admission::Refused, |_| true);
             drop(refused);
-            self.gates.tasks.spawn("refusal", self.clone().keep_refusal(request.clone()));
+            self.gates.tasks.all.spawn("refusal", self.clone().keep_refusal(request.clone()));
         }
     }
 
@@ -228,6 +228,8 @@ impl Gate {
         };
         tokio::select! {
             biased;
+            // A successor may be permitted where this agent is not.
+            () = self.gates.tasks.released.cancelled() => {}
             () = renewals => {}
             () = self.await_recovery(&request) => {}
         }

@@ -35,8 +35,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use weft_common::pod_status::PodStatus;
 use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, ConnectionPermit, Host, Listener, Tasks};
-use weft_sdk::{Client, HealthCheck, Registration, Tls};
+use weft_sdk::{Client, HealthCheck, Tls};
 
 pub use capture::{CaptureRules, RulesState, RulesUpdate, UpdateError};
 pub use gate::{Admission, Entrance};
@@ -84,7 +85,7 @@ pub struct Agent {
     pub inbound: Option<(Vec<Box<dyn Listener>>, Offer)>,
     /// The Kubernetes pod whose ports service discovery registers, instead of `inbound`.
     pub pod: Option<Pod>,
-    /// How long open connections can delay a stop.
+    /// How long open connections can delay a stop, unless a successor takes over meanwhile.
     pub drain_timeout: Duration,
     /// The agent's access to its operating system, beyond a [`Host`].
     pub platform: Platform,
@@ -111,7 +112,7 @@ pub struct Platform {
     pub descriptors_max: Option<u64>,
     /// Keeps the agent's key and table. Without it, a restarted agent needs a node.
     pub state: Option<Arc<dyn StateStore>>,
-    /// Cancelled when another agent waits for the ports. A stopping agent then releases them.
+    /// Cancelled when another agent has taken the ports of this stopping one.
     pub successor: CancellationToken,
 }
 
@@ -201,6 +202,8 @@ impl Agent {
         let grants = Grants::new(host, tasks.clone(), control, as_caller, self.platform.descriptors_max);
         let new_relay = || InboundRelay::new(services.control.clone(), ports, tasks.clone(), grants);
         let mut served = None;
+        // A pod's agent has no successor.
+        let successor_wait = if self.pod.is_some() { Duration::ZERO } else { PROPAGATION_TIME };
         if let Some(pod) = self.pod {
             let inbound = Arc::new(new_relay()?);
             let agent = pod.announcement(inbound.key.ca_pem.clone());
@@ -212,30 +215,33 @@ impl Agent {
             let inbound = Arc::new(new_relay()?);
             inbound.start(listeners, &services.nodes);
             let registrations = registration::follow(&offer, &inbound, &self.zone, &stop).await?;
-            let stays_member = !offer.is_ephemeral && inbound.has_packet_rules();
+            let stays_member = registration::stays_member(&offer, &inbound);
             served = Some(ServedWorkload { offer, inbound, zone: self.zone, registrations, stays_member });
         }
         stop.cancelled().await;
 
         // The listeners stay open, because a workload that finishes its requests may still make calls.
         tasks.connections.close();
-        let successor = &self.platform.successor;
-        let release = async {
-            successor.cancelled().await;
-            tracing::info!("releasing the ports to another agent");
-            tasks.released.cancel();
-            std::future::pending().await
+        let stopping = async {
+            if timeout(self.drain_timeout, self.platform.successor.cancelled()).await.is_ok() {
+                tracing::info!("releasing the ports to another agent; running until the open connections have ended");
+                tasks.released.cancel();
+                std::future::pending().await
+            }
         };
         let draining = async {
             match served.filter(|served| !served.registrations.is_empty()) {
                 Some(served) => served.withdraw(tasks, &services.control, self.drain_timeout).await,
-                None => tasks.connections.wait().await,
+                None => {
+                    tasks.released.run_until_cancelled(sleep(successor_wait)).await;
+                    tasks.connections.wait().await;
+                }
             }
         };
         tokio::select! {
             biased;
-            _ = timeout(self.drain_timeout, draining) => {}
-            () = release => {}
+            () = draining => {}
+            () = stopping => {}
         }
         if !tasks.connections.is_empty() {
             tracing::warn!(connections = tasks.connections.len(), "closing connections after the drain timeout");
@@ -250,11 +256,10 @@ impl Agent {
         tasks: &AgentTasks,
         tls_names: &[String],
     ) -> Result<Arc<ControlConnection>, AgentError> {
-        let upstreams = Vec::from_iter(self.upstreams.iter().map(|(listener, _)| listener.local_addr()));
-        let owner = format!("{:?} {} {tls_names:?} {upstreams:?}", self.servers, self.namespace);
+        let owner = Vec::from_iter(self.servers.iter().map(|server| format!("{}@{server}", self.namespace)));
         let keeper = self.platform.state.take().map(|store| StateKeeper { host: host.clone(), store, owner });
         let (key, last) = match &keeper {
-            Some(keeper) => keeper.load().await.unzip(),
+            Some(keeper) => keeper.load(tls_names).await,
             None => (None, None),
         };
         let key = key.map_or_else(|| OwnKey::generate(host, tls_names), Ok)?;
@@ -263,9 +268,10 @@ impl Agent {
         if let Some(last) = last {
             state::restore(last, &control);
         }
-        // Its callers know the restored key, so its pod stays ready without a node.
-        if let Some(pod) = self.pod.as_ref().filter(|_| control.table.borrow().has_instances()) {
-            pod.status.send_modify(|status| (status.is_announced, status.has_served) = (true, true));
+        // Nodes know the restored key, so its pod stays ready without one.
+        if let Some(pod) = self.pod.as_ref().filter(|_| control.table.borrow().identity().is_some()) {
+            let has_served = control.table.borrow().has_instances();
+            pod.status.send_replace(PodStatus { is_announced: true, has_served, failure: None });
         }
 
         let all = &tasks.all;
@@ -275,9 +281,7 @@ impl Agent {
         all.spawn("tunnel updates", nodes.update_tunnels(tasks.released.clone()));
         all.spawn("control", control.clone().run(all.clone()));
         if let Some(keeper) = keeper {
-            // The successor has its own.
-            let keeping = tasks.released.clone().run_until_cancelled_owned(keeper.keep(control.clone()));
-            all.spawn("state", async move { keeping.await.unwrap_or_default() });
+            tasks.spawn_until_released("state", keeper.keep(control.clone()));
         }
         Ok(control)
     }
@@ -297,10 +301,10 @@ impl Agent {
 
         let hosts = Arc::new(NodeHosts::new(services.nodes.clone(), self.servers.clone()));
         let rules = self.platform.rules.take();
-        let gates = Arc::new(Gates::new(services.clone(), rules.clone(), mesh_addresses.clone(), all.clone()));
+        let gates = Arc::new(Gates::new(services.clone(), rules.clone(), mesh_addresses.clone(), tasks.clone()));
         let router = Arc::new(CaptureRouter {
             services: services.clone(),
-            rules: rules.map(|rules| RuleKeeper::start(rules, services.clone(), hosts.clone(), gates.clone(), all)),
+            rules: rules.map(|rules| RuleKeeper::start(rules, services.clone(), hosts.clone(), gates.clone(), tasks)),
             hosts,
             gates,
             closes_destinations: self.platform.closes_destinations,
@@ -308,9 +312,7 @@ impl Agent {
         });
         if let Some(closed) = self.platform.closed_sockets.take() {
             let reporting = bypasses::report_periodically(self.bypass_scope(), closed, router.clone());
-            // A successor's connections would look like bypasses.
-            let reporting = tasks.released.clone().run_until_cancelled_owned(reporting);
-            all.spawn("bypasses", async move { reporting.await.unwrap_or_default() });
+            tasks.spawn_until_released("bypasses", reporting);
         }
 
         for (listener, destination) in std::mem::take(&mut self.upstreams) {
@@ -357,8 +359,7 @@ struct ServedWorkload {
     offer: Offer,
     inbound: Arc<InboundRelay>,
     zone: String,
-    registrations: Vec<Registration>,
-    /// Whether callers must keep using the mesh while the agent is stopped, and find it again without a node.
+    registrations: Vec<registration::Lease>,
     stays_member: bool,
 }
 
@@ -381,7 +382,7 @@ impl ServedWorkload {
         let has_drained = self.registrations.len() > self.offer.ports.len() && !is_released;
 
         if self.stays_member {
-            futures::future::join_all(self.registrations.into_iter().map(Registration::abandon)).await;
+            self.registrations.into_iter().for_each(|mut lease| lease.stays_member = true);
             return tasks.connections.wait().await;
         }
         // If the successor has registered first, the instance stays.
@@ -421,6 +422,12 @@ struct AgentTasks {
 }
 
 impl AgentTasks {
+    /// Spawns work that a successor takes over, and that two agents must not do at once.
+    fn spawn_until_released(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.released.clone().run_until_cancelled_owned(task);
+        self.all.spawn(name, async move { task.await.unwrap_or_default() });
+    }
+
     fn accept<F>(
         &self,
         listener: Box<dyn Listener>,

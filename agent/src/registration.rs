@@ -3,7 +3,7 @@
 use std::future::{pending, ready};
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::{TryFutureExt, join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -14,13 +14,32 @@ use crate::inbound::InboundRelay;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A registration that only [`close_all`] ends if its host stays in the mesh. After an error, callers would otherwise turn to plaintext.
+pub(crate) struct Lease {
+    registration: Option<Registration>,
+    pub(crate) stays_member: bool,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if let Some(registration) = self.registration.take_if(|_| self.stays_member) {
+            registration.abandon();
+        }
+    }
+}
+
+/// Returns whether callers must keep using the mesh while the agent is stopped, and find it again without a node.
+pub(crate) fn stays_member(offer: &Offer, inbound: &InboundRelay) -> bool {
+    !offer.is_ephemeral && inbound.has_packet_rules()
+}
+
 /// Follows [`Offer::serving`] until `stop`. Returns the registrations that the caller must then close.
 pub(crate) async fn follow(
     offer: &Offer,
     inbound: &InboundRelay,
     zone: &str,
     stop: &CancellationToken,
-) -> Result<Vec<Registration>, Error> {
+) -> Result<Vec<Lease>, Error> {
     while stop.run_until_cancelled(wait_for_serving(offer, true)).await.is_some() {
         let mut registrations = Vec::new();
         tokio::select! {
@@ -39,7 +58,7 @@ pub(crate) async fn follow(
 }
 
 /// Registers all ports, and again whenever their metadata or the token changes, or a server starts. Each registration includes a health check.
-async fn keep_registered(offer: &Offer, inbound: &InboundRelay, zone: &str, current: &mut Vec<Registration>) -> Error {
+async fn keep_registered(offer: &Offer, inbound: &InboundRelay, zone: &str, current: &mut Vec<Lease>) -> Error {
     let mut metadata: Vec<_> = offer.ports.iter().map(|port| port.metadata.clone()).collect();
     let mut token = inbound.control.nodes.token.clone();
     loop {
@@ -77,7 +96,7 @@ pub(crate) async fn register_all(
     inbound: &InboundRelay,
     zone: &str,
     flag: Option<&str>,
-) -> Result<Vec<Registration>, Error> {
+) -> Result<Vec<Lease>, Error> {
     inbound.ready().await;
     let mut registering = Vec::new();
     for port in &offer.ports {
@@ -90,7 +109,8 @@ pub(crate) async fn register_all(
         }
         let name = weft_tunnel::agent_tls_name(offer.client.namespace(), &port.service);
         let instance = instance.tls(&inbound.key.ca_pem, name).zone(zone).check(port.check.clone());
-        registering.push(register_with_grants(offer, instance, &port.service));
+        let lease = |it| Lease { registration: Some(it), stays_member: stays_member(offer, inbound) };
+        registering.push(register_with_grants(offer, instance, &port.service).map_ok(lease));
     }
     try_join_all(registering).await
 }
@@ -127,9 +147,9 @@ async fn register(offer: &Offer, instance: InstanceBuilder, service: &str) -> Re
     }
 }
 
-pub(crate) async fn close_all(registrations: Vec<Registration>) {
-    for error in join_all(registrations.into_iter().map(Registration::close)).await.into_iter().filter_map(Result::err)
-    {
+pub(crate) async fn close_all(leases: Vec<Lease>) {
+    let closing = leases.into_iter().filter_map(|mut lease| lease.registration.take()).map(Registration::close);
+    for error in join_all(closing).await.into_iter().filter_map(Result::err) {
         tracing::warn!(%error, "cannot deregister the workload; its lease will expire");
     }
 }

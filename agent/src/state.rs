@@ -33,10 +33,10 @@ pub trait StateStore: Send + Sync {
     fn save(&self, bytes: &[u8]) -> io::Result<()>;
 }
 
-/// The agent's certificate. Its CA's key is dropped at once, so neither another agent nor the next owner of this address can pose
-/// as the workload.
+/// The agent's certificate, and the CA by which others know it.
 pub(crate) struct OwnKey {
     pub(crate) ca_pem: String,
+    ca_key_pem: String,
     pub(crate) certificate: IssuedCertificate,
     pub(crate) fingerprint: Fingerprint,
     /// The secret that all its tunnels share.
@@ -48,46 +48,47 @@ pub(crate) struct OwnKey {
 
 impl OwnKey {
     pub(crate) fn generate(host: &Arc<dyn Host>, tls_names: &[String]) -> Result<OwnKey, PkiError> {
-        let authority = Authority::create(&**host, "agent")?;
-        let certificate = authority.issue(&**host, "agent", tls_names, &[])?;
         let mut agent_id = vec![0; 16];
         host.entropy(&mut agent_id);
-        OwnKey::new(host, authority.issued().cert_pem, certificate, agent_id)
+        OwnKey::new(host, &Authority::create(&**host, "agent")?, tls_names, agent_id)
     }
 
     fn new(
         host: &Arc<dyn Host>,
-        ca_pem: String,
-        certificate: IssuedCertificate,
+        authority: &Authority,
+        tls_names: &[String],
         agent_id: Vec<u8>,
     ) -> Result<OwnKey, PkiError> {
+        let certificate = authority.issue(&**host, "agent", tls_names, &[])?;
+        let IssuedCertificate { cert_pem: ca_pem, key_pem: ca_key_pem } = authority.issued();
         let configs = self_issued::configs(host, &ca_pem, &certificate, IDENTIFIED_ALPN);
         let (client, server) = configs.map_err(|error| PkiError::Invalid(error.to_string()))?;
         let fingerprint = self_issued::fingerprint(&ca_pem).expect("the configurations have parsed it");
-        Ok(OwnKey { ca_pem, certificate, fingerprint, agent_id, client, server: Arc::new(server) })
+        Ok(OwnKey { ca_pem, ca_key_pem, certificate, fingerprint, agent_id, client, server: Arc::new(server) })
     }
 }
 
-/// The state of an agent with certain settings.
 pub(crate) struct StateKeeper {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) store: Arc<dyn StateStore>,
-    /// Describes those settings.
-    pub(crate) owner: String,
+    /// The namespace with each configured server. A table belongs to an agent that shares one of them.
+    pub(crate) owner: Vec<String>,
 }
 
 impl StateKeeper {
-    /// Returns the last state with its key, unless there is none or it is of other settings.
-    pub(crate) async fn load(&self) -> Option<(OwnKey, AgentState)> {
+    /// Returns the last key with a certificate for `tls_names`, and the last state unless that is of other settings.
+    pub(crate) async fn load(&self, tls_names: &[String]) -> (Option<OwnKey>, Option<AgentState>) {
         let store = self.store.clone();
         let loaded = self.host.run_blocking(move || io::Result::Ok(AgentState::decode(&*store.load()?)?)).await;
-        let state = loaded.inspect_err(|error| tracing::warn!(%error, "cannot read the agent's last state")).ok()?;
-        if state.owner != self.owner {
-            return None;
-        }
-        let certificate = IssuedCertificate { cert_pem: state.certificate_pem.clone(), key_pem: state.key_pem.clone() };
-        let key = OwnKey::new(&self.host, state.ca_pem.clone(), certificate, state.agent_id.to_vec());
-        Some((key.inspect_err(|error| tracing::warn!(%error, "cannot use the agent's last key")).ok()?, state))
+        let loaded = loaded.inspect_err(|error| tracing::warn!(%error, "cannot read the agent's last state"));
+        let Some(state) = loaded.ok().filter(|state| !state.ca_pem.is_empty()) else { return (None, None) };
+
+        let pem = IssuedCertificate { cert_pem: state.ca_pem.clone(), key_pem: state.ca_key_pem.clone() };
+        let key = Authority::parse(pem, "its CA".as_ref(), "its key".as_ref())
+            .and_then(|authority| OwnKey::new(&self.host, &authority, tls_names, state.agent_id.to_vec()));
+        let key = key.inspect_err(|error| tracing::warn!(%error, "cannot use the agent's last state")).ok();
+        let is_usable = key.is_some() && state.owner.split(' ').any(|it| self.owner.iter().any(|own| own == it));
+        (key, is_usable.then_some(state))
     }
 
     /// Saves the state whenever it changes. Never returns.
@@ -103,9 +104,8 @@ impl StateKeeper {
             let of_names = resolved.borrow_and_update().clone().unwrap_or_default();
             let state = AgentState {
                 ca_pem: key.ca_pem.clone(),
-                certificate_pem: key.certificate.cert_pem.clone(),
-                key_pem: key.certificate.key_pem.clone(),
-                owner: self.owner.clone(),
+                ca_key_pem: key.ca_key_pem.clone(),
+                owner: self.owner.join(" "),
                 agent_id: key.agent_id.clone().into(),
                 description: descriptions.borrow_and_update().clone(),
                 captured: captured.borrow_and_update().as_ref().map(|captured| captured.to_change(&of_names)),

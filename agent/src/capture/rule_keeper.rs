@@ -8,10 +8,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use weft_host::Tasks;
 
 use super::redirection::Redirection;
 use super::{CaptureRules, NodeHosts, RulesState};
+use crate::AgentTasks;
 use crate::control::Captured;
 use crate::gate::Gates;
 use crate::services::ServiceDialer;
@@ -24,7 +24,7 @@ pub(crate) struct RuleKeeper {
     services: Arc<ServiceDialer>,
     hosts: Arc<NodeHosts>,
     gates: Arc<Gates>,
-    tasks: Tasks,
+    tasks: AgentTasks,
     redirection: Mutex<Redirection>,
     lookup_wanted: Notify,
 }
@@ -35,7 +35,7 @@ impl RuleKeeper {
         services: Arc<ServiceDialer>,
         hosts: Arc<NodeHosts>,
         gates: Arc<Gates>,
-        tasks: &Tasks,
+        tasks: &AgentTasks,
     ) -> Arc<RuleKeeper> {
         let keeper = Arc::new(RuleKeeper {
             rules,
@@ -47,8 +47,8 @@ impl RuleKeeper {
             lookup_wanted: Notify::new(),
         });
         // A slow lookup must not delay the addresses that nodes send.
-        tasks.spawn("mesh addresses", keeper.clone().follow_addresses());
-        tasks.spawn("mesh names", keeper.clone().follow_names());
+        tasks.spawn_until_released("mesh addresses", keeper.clone().follow_addresses());
+        tasks.spawn_until_released("mesh names", keeper.clone().follow_names());
         keeper
     }
 
@@ -82,7 +82,7 @@ impl RuleKeeper {
             self.update();
             let down = captured.borrow().as_ref().map(|captured| captured.down.clone()).unwrap_or_default();
             for address in down.difference(&known_down) {
-                self.tasks.spawn("probe", self.clone().refuse_if_down(*address));
+                self.tasks.spawn_until_released("probe", self.clone().refuse_if_down(*address));
             }
             known_down = down;
         }

@@ -141,7 +141,7 @@ async fn await_denial(
             code = supervised.revoked() => code,
         };
         if code != ErrorCode::Unauthenticated || timeout(RENEWAL_WAIT, identities.changed()).await.is_err() {
-            return;
+            return tracing::info!(service = instance.service, ?code, "closing the connections of a caller");
         }
     }
 }

@@ -135,7 +135,9 @@ impl Grants {
                 Ok(())
             }
             Some(peer_hello::Kind::HeartbeatsOf(caller_id)) => {
-                self.callers.return_heartbeats(peer, caller_id.to_vec()).await
+                // A successor needs them for its own connections.
+                let returning = self.callers.return_heartbeats(peer, caller_id.to_vec());
+                self.tasks.released.run_until_cancelled(returning).await.unwrap_or(Ok(()))
             }
             Some(peer_hello::Kind::Identified(_)) | None => Err(io::Error::other("its first message is unknown")),
         }

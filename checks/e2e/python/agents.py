@@ -342,6 +342,12 @@ def rolling_restarts_fail_no_call(shop):
                 shop.agents[host] = site.start_agent(host, "app", APP_FLAGS)
                 shop.apps[host] = start(host, "server", f"{APP} {host}")
                 until(lambda: healthy("http:web") == healthy("rpc") == healthy("http:chat") == len(APPS))
+            for host in APPS:
+                # The nodes must move their busy connections to the successor.
+                predecessor = shop.agents[host]
+                predecessor.terminate()
+                shop.agents[host] = site.start_agent(host, "app", APP_FLAGS)
+                assert predecessor.wait(20) == 0
             for node in NODES:
                 stop(shop.nodes[node])
                 shop.nodes[node] = site.start_node(node)

@@ -12,6 +12,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import agents_site as site
+import transparency_successors as successors
 import transparency_writers as writers
 from agents_site import NODES, admin, healthy, ip, run, start, stop, until
 from cases import run_cases
@@ -542,21 +543,6 @@ def pgbench_survives_a_rolling_restart_and_a_minute_without_nodes(mesh):
         pgbench.kill()
 
 
-def a_successor_takes_over_while_old_connections_go_on(mesh):
-    until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
-    with connect(ip("db")) as old:
-        assert echoes(old)
-        predecessor = mesh.agents["db"]
-        predecessor.terminate()
-        mesh.start_agent("db")
-        until(lambda: "releasing the ports" in Path("db-workload.log").read_text())
-        time.sleep(5)
-        assert ask(ip("db"), b"echo") == b"echo"
-        assert echoes(old)
-    assert predecessor.wait(30) == 0
-    assert ask(ip("db"), b"echo") == b"echo"
-
-
 def a_first_agent_lets_no_connection_out_before_a_node_has_responded(_):
     for flags in f"--server {site.urls(['n0']).replace('7400', '7499')}", "--tls-ca cluster/ca.pem":
         site.install_rules("standby", "--capture 7411")
@@ -625,7 +611,7 @@ CASES = [
     a_blocked_path_is_relayed,
     bypasses_are_reported_in_both_directions,
     pgbench_survives_a_rolling_restart_and_a_minute_without_nodes,
-    a_successor_takes_over_while_old_connections_go_on,
+    *successors.CASES,
     a_first_agent_lets_no_connection_out_before_a_node_has_responded,
     strict_rules_close_all_other_ports_and_destinations,
     nodes_that_return_with_empty_disks_revoke_nothing,

@@ -208,8 +208,7 @@ fn tables_and_saved_states_keep_their_bytes() {
     let put = values.into_iter().enumerate().map(|(key, value)| (key.to_string(), value.into())).collect();
     let state = wire::AgentState {
         ca_pem: "a".into(),
-        certificate_pem: "c".into(),
-        key_pem: "k".into(),
+        ca_key_pem: "k".into(),
         owner: "o".into(),
         agent_id: "i".into(),
         description: Some(TunnelResponse { has_table: true, ..TunnelResponse::default() }),

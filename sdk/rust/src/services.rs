@@ -386,12 +386,9 @@ impl Registration {
     }
 
     /// Stops renewing the lease, and leaves the instance registered until it expires.
-    pub async fn abandon(mut self) {
-        if let Some(task) = self.task.take() {
-            task.abort();
-            // The task must have ended before the drop asks it to deregister.
-            let _ = task.await;
-        }
+    pub fn abandon(mut self) {
+        // This fails only if the runtime has ended the task.
+        let _ = self.stop.take().map(|stop| stop.send(()));
     }
 
     /// Deregisters the instance, so that it receives no new calls. The server should finish the calls in flight.
@@ -408,7 +405,7 @@ impl Registration {
     }
 }
 
-/// Renews the lease until `stopped`, then deregisters.
+/// Renews the lease until `stopped`. Then deregisters, unless a message has arrived there.
 async fn maintain_lease(
     instance: InstanceBuilder,
     first: RegisterInstanceResponse,
@@ -417,13 +414,12 @@ async fn maintain_lease(
     mut stopped: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
     let every = Duration::from_millis(first.ttl_ms.into()) / RENEWALS_PER_TTL;
-    loop {
+    let message = loop {
         let pause =
             async { if every.is_zero() { std::future::pending().await } else { tokio::time::sleep(every).await } };
         tokio::select! {
             biased;
-            // Nothing is ever sent: it resolves when the registration is closed or dropped.
-            _ = &mut stopped => break,
+            message = &mut stopped => break message,
             () = pause => {}
             // The new connection can lead to a standby that has taken over, and lacks the instance.
             () = instance.client.reconnected_since(connection) => {}
@@ -431,9 +427,12 @@ async fn maintain_lease(
         connection = instance.client.connection_id();
         tokio::select! {
             biased;
-            _ = &mut stopped => break,
+            message = &mut stopped => break message,
             () = renew(&instance, &id) => {}
         }
+    };
+    if message.is_ok() {
+        return Ok(());
     }
     let request = DeregisterInstanceRequest { instance: *id.borrow(), ..Default::default() };
     match deregister(&instance.client, request, instance.holder).await {

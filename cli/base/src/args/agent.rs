@@ -73,7 +73,7 @@ pub struct Agent {
     /// Leave the mesh at SIGTERM, as for a host that will not return. By default, a host with packet rules stays in it for an hour.
     #[arg(long)]
     pub ephemeral: bool,
-    /// Time for which open connections can delay the exit after SIGTERM.
+    /// Time for which open connections can delay the exit after SIGTERM, unless another agent takes over.
     #[arg(long, value_name = "TIME", default_value = "25s", value_parser = parse_time)]
     pub drain_timeout: Duration,
     #[command(flatten)]

@@ -9,7 +9,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
 use weft_cluster_registry::registry::{ADDRESSES_KEY, ADDRESSES_MAX};
-use weft_host::{Host, Listener};
+use weft_host::Listener;
+
+use super::handover::Ports;
+use super::listener::PortListener;
 
 /// The scope of an IPv6 address that other hosts can reach, and the flag of a short-lived one. The values are the kernel's.
 const GLOBAL_SCOPE: &str = "00";
@@ -91,13 +94,13 @@ fn covers(bound: SocketAddr, ip: IpAddr) -> bool {
 }
 
 /// Listens on those of `ips` that `bound` does not cover. Nodes verify an address by connecting to the agent there.
-pub(super) async fn listen_on_others(host: &dyn Host, bound: SocketAddr, ips: &[IpAddr]) -> Vec<Box<dyn Listener>> {
-    let mut listeners = Vec::new();
+pub(super) async fn listen_on_others(ports: &mut Ports, bound: SocketAddr, ips: &[IpAddr]) -> Vec<Box<dyn Listener>> {
+    let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     for ip in ips.iter().filter(|ip| !covers(bound, **ip)) {
         let address = SocketAddr::new(*ip, bound.port());
-        match super::handover::bind(address, || host.listen(address)).await {
-            Ok(listener) => listeners.push(listener),
-            Err(error) => tracing::warn!(%ip, %error, "cannot listen on an address; connections to it bypass the mesh"),
+        match PortListener::open(ports, address).await {
+            Ok(listener) => listeners.push(Box::new(listener)),
+            Err(failure) => tracing::warn!("{}; connections to it bypass the mesh", failure.message),
         }
     }
     listeners

@@ -5,35 +5,27 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use weft_cli_base::failure::Failure;
 use weft_host::{BoxFuture, Connection, Listener};
+
+use super::handover::Ports;
 
 /// Connection tracking forgets a half-closed connection after 60 s of silence, and its late response would be lost.
 pub(super) const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(20)).with_interval(Duration::from_secs(20));
 
-/// The connections of a pool arrive together.
-const BACKLOG: u32 = 4_096;
-
 /// Listens on the loopback address of each IP version that the system has.
-pub(super) async fn listen(port: u16) -> Result<Vec<Box<dyn Listener>>, Failure> {
+pub(super) async fn listen(ports: &mut Ports, port: u16) -> Result<Vec<Box<dyn Listener>>, Failure> {
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     for address in [SocketAddr::from((Ipv4Addr::LOCALHOST, port)), (Ipv6Addr::LOCALHOST, port).into()] {
-        match super::handover::bind(address, || async move { bind(address) }).await {
+        match ports.listen(address).await.and_then(TcpListener::from_std) {
             Ok(socket) => listeners.push(Box::new(CaptureListener { socket, address })),
             Err(error) if address.is_ipv6() && error.kind() != io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(Failure::failed(format!("cannot listen on {address}: {error}"))),
         }
     }
     Ok(listeners)
-}
-
-pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
 }
 
 /// Reports the address that each connection was meant for as its remote one.

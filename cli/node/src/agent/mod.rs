@@ -4,6 +4,7 @@ mod addresses;
 mod capture;
 mod closed_sockets;
 mod handover;
+mod listener;
 mod listening_ports;
 #[cfg(target_os = "linux")]
 mod notifications;
@@ -12,7 +13,6 @@ mod rules;
 #[cfg(target_os = "linux")]
 mod sock_diag;
 mod state_file;
-mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use weft_agent::{Agent, AgentError, CaptureRules, Destination, Offer, Platform, ServedPort, SourceRules};
+use weft_agent::{Agent, AgentError, CaptureRules, Destination, Offer, Platform, ServedPort, SourceRules, StateStore};
 use weft_cli_base::args::{self, AgentPort};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
@@ -33,6 +33,9 @@ use weft_host::production::Production;
 use weft_host::{Host, Listener};
 use weft_node::config::LogConfig;
 use weft_sdk::{HealthCheck, Token};
+
+use handover::Ports;
+use listener::PortListener;
 
 /// The interval between reads of the token file.
 const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,20 +84,32 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         target.servers.iter().map(|server| server.split_once("://").map_or(&**server, |(_, address)| address));
     let servers: Vec<String> = servers.map(str::to_owned).collect();
 
+    // A service manager stops a predecessor once this agent waits for its ports, so mistakes must show before.
+    let token = target.token()?;
+    tls.as_ref().map(|tls| tls.config(&[])).transpose()?;
+    if !args.ports.is_empty() {
+        std::net::UdpSocket::bind((args.listen.ip(), 0))
+            .map_err(|error| Failure::failed(format!("cannot listen on {}: {error}", args.listen)))?;
+    }
+
+    let mut sockets = Ports::default();
     let mut upstreams: Vec<(Box<dyn Listener>, Destination)> = Vec::new();
     let mut entrances = BTreeMap::new();
     for &(address, ref alias) in &args.upstreams {
-        let listener = bind(address, || async move { upstream::UpstreamListener::bind(address) }).await?;
-        entrances.insert(listener.local_addr(), listener.entrance());
+        let listener = PortListener::open(&mut sockets, address).await?;
+        entrances.insert(listener.local_addr(), listener.entrance(sockets.released.clone()));
         upstreams.push((Box::new(listener), Destination::Fixed(alias.clone())));
     }
     if let Some(port) = args.capture {
-        upstreams.extend(capture::listen(port).await?.into_iter().map(|listener| (listener, Destination::Original)));
+        upstreams.extend(
+            capture::listen(&mut sockets, port).await?.into_iter().map(|listener| (listener, Destination::Original)),
+        );
     }
     let mut inbound = None;
+    let serving = watch::Sender::new(true);
     if !args.ports.is_empty() {
         let local = args.pod.pod_ip.map_or(args.listen, |ip| SocketAddr::new(ip, args.listen.port()));
-        let listener = listen(&*host, local).await?;
+        let listener = PortListener::open(&mut sockets, local).await?;
         let bound = listener.local_addr();
         let (address, own_ip) = match &args.advertise {
             Some(address) => (address.clone(), args.pod.pod_ip),
@@ -106,8 +121,8 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         let listen_ip = args.listen.ip();
         let read_ips = move || addresses::of_workload(listen_ip, own_ip);
         let ips = read_ips();
-        let mut listeners = addresses::listen_on_others(&*host, bound, &ips).await;
-        listeners.push(listener);
+        let mut listeners = addresses::listen_on_others(&mut sockets, bound, &ips).await;
+        listeners.push(Box::new(listener));
         let ips = addresses::follow(bound, ips, read_ips);
         let ports = args.ports.iter().map(|port| served_port(port.clone(), &ips, &args)).collect();
         inbound = Some((
@@ -117,32 +132,42 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
                 address,
                 metadata: args.metadata.clone(),
                 ports,
-                serving: watch::channel(true).1,
+                serving: serving.subscribe(),
                 is_ephemeral: args.ephemeral || args.pod.pod_ip.is_some(),
                 registered: watch::Sender::new(false),
             },
         ));
     }
 
-    let pod = if args.serve_pod { Some(pod::of(&args, &*host).await?) } else { None };
+    let pod = if args.serve_pod { Some(pod::of(&args, &mut sockets).await?) } else { None };
+    // A successor retries a denied registration, because its exit would stop the host's other services.
+    let _serving = sockets.has_predecessor().then_some(serving);
 
-    let listeners =
-        upstreams.iter().map(|(listener, _)| listener).chain(inbound.iter().flat_map(|(listeners, _)| listeners));
-    let listeners = listeners.chain(pod.iter().map(|pod| &pod.listener));
-    let platform = platform(&args, listeners.map(|listener| listener.local_addr()).collect(), &stop)?;
+    let store: Arc<dyn StateStore> = match args.state_dir.clone() {
+        Some(directory) => Arc::new(state_file::StateFile { directory }),
+        None => Arc::new(state_file::MemoryState::default()),
+    };
+    let platform = Platform {
+        descriptors_max: Some(descriptors_max),
+        entrances,
+        successor: sockets.released.clone(),
+        state: Some(store.clone()),
+        ..platform(&args)?
+    };
     let mut agent = Agent {
         servers,
         tls,
-        token: follow_token(target.token()?),
+        token: follow_token(token),
         namespace: target.namespace.clone(),
         zone: args.zone.unwrap_or_default(),
         upstreams,
         inbound,
         pod,
         drain_timeout: args.drain_timeout,
-        platform: Platform { descriptors_max: Some(descriptors_max), entrances, ..platform },
+        platform,
     };
-    pod::attach(&mut agent, &args.pod, &host).await?;
+    pod::attach(&mut agent, &args.pod, &host, &mut sockets).await?;
+    sockets.start(store, stop.clone()).await?;
     tracing::info!(namespace = agent.namespace, tls = agent.tls.is_some(), "the agent is listening");
     // This fails only if systemd has gone.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
@@ -152,8 +177,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
     })
 }
 
-/// `listening` has the addresses of the agent's listeners.
-fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationToken) -> Result<Platform, Failure> {
+fn platform(args: &args::Agent) -> Result<Platform, Failure> {
     let rules = args.capture.filter(|_| cfg!(target_os = "linux")).map(rules::MarkerSender::new).transpose()?;
     if rules.as_ref().is_some_and(rules::MarkerSender::has_wrong_user) {
         return Err(Failure::invalid(
@@ -166,15 +190,12 @@ fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationT
     let has_connections = args.capture.is_some() || !args.ports.is_empty() || args.serve_pod;
     Ok(Platform {
         rules: rules.map(|rules| Arc::new(rules) as Arc<dyn CaptureRules>),
-        entrances: BTreeMap::new(),
         source_rules: source_rules.map(|rules| Box::new(rules) as Box<dyn SourceRules>),
         closes_destinations: args.close_destinations,
         closed_sockets: has_connections.then(closed_sockets::follow).flatten(),
         list_listeners: cfg!(target_os = "linux").then_some(listening_ports::list),
         own_ports: probe_port.into_iter().chain([args.listen.port()]).collect(),
-        successor: handover::await_successor(listening, stop),
-        descriptors_max: None,
-        state: args.state_dir.clone().map(|directory| Arc::new(state_file::StateFile { directory }) as _),
+        ..Platform::default()
     })
 }
 
@@ -208,19 +229,6 @@ fn served_port(port: AgentPort, ips: &watch::Receiver<Vec<IpAddr>>, args: &args:
         check: HealthCheck { kind: Some(check), ..HealthCheck::default() },
         metadata: addresses::follow_metadata(ips.clone(), address.port(), args.metadata.clone()),
     }
-}
-
-async fn listen(host: &dyn Host, address: SocketAddr) -> Result<Box<dyn Listener>, Failure> {
-    bind(address, || host.listen(address)).await
-}
-
-async fn bind<T, F: Future<Output = std::io::Result<T>>>(
-    address: SocketAddr,
-    listen: impl Fn() -> F,
-) -> Result<T, Failure> {
-    handover::bind(address, listen)
-        .await
-        .map_err(|error| Failure::failed(format!("cannot listen on {address}: {error}")))
 }
 
 /// Replaces a wildcard address with the local one on the route to a server.

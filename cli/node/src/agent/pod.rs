@@ -11,8 +11,11 @@ use weft_host::{Host, Tasks};
 use weft_kubernetes_cli::lifecycle::{self, Membership, PROBE_PORT, PodLifecycle};
 use weft_kubernetes_cli::readiness::ReadinessProbes;
 
+use super::handover::Ports;
+use super::listener::PortListener;
+
 /// Returns the pod of `--serve-pod`.
-pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failure> {
+pub(super) async fn of(args: &args::Agent, ports: &mut Ports) -> Result<Pod, Failure> {
     let Some(ip) = args.pod.pod_ip.filter(|ip| !ip.to_canonical().is_loopback() && !ip.is_unspecified()) else {
         return Err(Failure::invalid("--serve-pod requires the pod's address: set --pod-ip"));
     };
@@ -22,7 +25,7 @@ pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failu
     let probes = probes.map_err(|error| Failure::invalid(format!("--readiness: {error}")))?;
     Ok(Pod {
         readiness: probes.map(|probes| -> ReadinessCheck { Arc::new(move |was| Box::pin(probes.clone().pass(was))) }),
-        listener: super::listen(host, SocketAddr::new(ip, args.listen.port())).await?,
+        listener: Box::new(PortListener::open(ports, SocketAddr::new(ip, args.listen.port())).await?),
         ips: super::addresses::of_workload(args.listen.ip(), Some(ip)),
         strict: args.strict.then_some(strict),
         listening_ports: super::listening_ports::follow(),
@@ -31,7 +34,12 @@ pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failu
 }
 
 /// Serves the kubelet's probes, and makes the registration of `--serve` follow them. Does nothing outside a pod.
-pub(super) async fn attach(agent: &mut Agent, flags: &PodFlags, host: &Arc<dyn Host>) -> Result<(), Failure> {
+pub(super) async fn attach(
+    agent: &mut Agent,
+    flags: &PodFlags,
+    host: &Arc<dyn Host>,
+    ports: &mut Ports,
+) -> Result<(), Failure> {
     let Some(ip) = flags.pod_ip else { return Ok(()) };
     let registered = watch::Sender::new(false);
     let needs_node = agent.platform.rules.as_ref().is_some_and(|rules| rules.state() == RulesState::Unloaded);
@@ -42,7 +50,7 @@ pub(super) async fn attach(agent: &mut Agent, flags: &PodFlags, host: &Arc<dyn H
     let pod = PodLifecycle::new(ip, &flags.probes, membership);
     let pod = pod.map_err(|error| Failure::invalid(format!("{error:#}")))?;
 
-    let listener = super::listen(&**host, SocketAddr::new(ip, PROBE_PORT)).await?;
+    let listener = Box::new(PortListener::open(ports, SocketAddr::new(ip, PROBE_PORT)).await?);
     let ports = agent.inbound.iter().flat_map(|(_, offer)| &offer.ports).map(|port| port.address).collect();
     let serving = pod.start(&Tasks::new(host.clone()), listener, ports);
     if let Some((_, offer)) = &mut agent.inbound {

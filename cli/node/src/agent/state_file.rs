@@ -1,8 +1,9 @@
-//! The file in `--state-dir`, which has the agent's private key.
+//! The file in `--state-dir`, which has the agent's private key, and its substitute in memory.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use parking_lot::Mutex;
 use weft_agent::StateStore;
 
 const NAME: &str = "agent.state";
@@ -26,6 +27,21 @@ impl StateStore for StateFile {
         file.write_all(bytes)?;
         file.as_file().sync_data()?;
         file.persist(self.directory.join(NAME))?;
+        Ok(())
+    }
+}
+
+/// Only a successor can read it.
+#[derive(Default)]
+pub(super) struct MemoryState(Mutex<Vec<u8>>);
+
+impl StateStore for MemoryState {
+    fn load(&self) -> io::Result<Vec<u8>> {
+        Ok(self.0.lock().clone())
+    }
+
+    fn save(&self, bytes: &[u8]) -> io::Result<()> {
+        *self.0.lock() = bytes.to_vec();
         Ok(())
     }
 }

@@ -44,6 +44,8 @@ pub struct InstanceEndpoint {
     pub tls_name: String,
     /// Whether the address may be a loopback or link-local one.
     pub local_addresses: LocalAddresses,
+    /// When a host's agent has registered it, or else 0. A new agent has the key of the old one, which waits for its connections to end.
+    pub agent_registered_ms: i64,
 }
 
 /// Closes a connection with a TCP reset, also beneath TLS or zlib.
@@ -118,6 +120,10 @@ fn local_addresses(instance: &InstanceRecord) -> LocalAddresses {
     if instance.denies_local_address { LocalAddresses::Denied } else { LocalAddresses::Allowed }
 }
 
+fn has_host_agent(instance: &InstanceRecord) -> bool {
+    instance.tls_name.ends_with(weft_tunnel::AGENT_DOMAIN) && instance.pod_port == 0
+}
+
 impl InstanceEndpoint {
     /// Returns the endpoint of an instance.
     pub fn of(instance: &InstanceRecord) -> InstanceEndpoint {
@@ -126,11 +132,12 @@ impl InstanceEndpoint {
             tls: instance.tls,
             tls_ca_pem: instance.tls_ca_pem.clone(),
             // Whoever registers an instance chooses its TLS name, so that must not select a port at an agent.
-            tls_name: match instance.tls_name.ends_with(weft_tunnel::AGENT_DOMAIN) && instance.pod_port == 0 {
+            tls_name: match has_host_agent(instance) {
                 true => weft_tunnel::agent_tls_name(&instance.namespace, &instance.service),
                 false => instance.tls_name.clone(),
             },
             local_addresses: local_addresses(instance),
+            agent_registered_ms: if has_host_agent(instance) { instance.registered_ms } else { 0 },
         }
     }
 
@@ -141,6 +148,7 @@ impl InstanceEndpoint {
             && self.tls_ca_pem == instance.tls_ca_pem
             && self.tls_name == instance.tls_name
             && self.local_addresses == local_addresses(instance)
+            && (!has_host_agent(instance) || self.agent_registered_ms == instance.registered_ms)
     }
 
     /// Returns whether the address has a host name that needs a DNS lookup.

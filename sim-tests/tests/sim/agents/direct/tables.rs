@@ -250,6 +250,37 @@ fn agents_restart_while_no_node_runs() {
 }
 
 #[test]
+fn replacing_an_agent_ends_no_connection() {
+    run_scenario(secured(807, Vec::new()), |shared| async move {
+        let site = Site::start(&shared).await?;
+        site.stop.cancel();
+        sleep(ms(5_000)).await;
+        let first = Site { stop: CancellationToken::new(), ..site };
+        let (token, state) = (first.token("db", 3_600_000).await?, Arc::<MemoryState>::default());
+        let successor = CancellationToken::new();
+        let platform = || Platform { state: Some(state.clone()), ..Default::default() };
+        first.start_server_agent(token.clone(), Platform { successor: successor.clone(), ..platform() }).await?;
+        let shop = first.shop().await?;
+        shared.phase.send_replace(Phase::Storm);
+        let mut old = shop.open().await?;
+        keeps_echoing(&mut old, 5).await;
+
+        first.stop.cancel();
+        successor.cancel();
+        sleep(ms(20)).await;
+        let second = Site { stop: CancellationToken::new(), ..first };
+        second.start_server_agent(token, platform()).await?;
+        let mut new = shop.open().await?;
+        tokio::join!(keeps_echoing(&mut old, 60), keeps_echoing(&mut new, 60));
+
+        second.admin.access().revoke("caller", "shop").await?;
+        sleep(ms(1_000)).await;
+        assert_eq!(second.open_at_server(), 0);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_copied_identity_admits_no_other_agent() {
     use weft_tunnel::messages::{self, AgentInstance, IdentifiedRequest, NodeMessage, PeerHello, PeerVerdict};
     run_scenario(secured(793, Vec::new()), |shared| async move {
