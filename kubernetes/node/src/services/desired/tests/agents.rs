@@ -492,7 +492,8 @@ fn a_role_for_the_port_of_a_workload_covers_it_alone_whatever_services_exist() {
         shop.services = vec![service("cart", json!({"weft.dev/ports": "81=http:cart"}), ports)];
         shop.select(&[(1, READY), (2, READY)]);
         assert_eq!(admitted(&shop), if called.ends_with("app-1") { "1" } else { "" }, "{called}");
-        assert!(shop.state.instances().all(|it| it.service.starts_with("http:")), "a declared port has a TCP route");
+        let instances = shop.instances();
+        assert!(instances.iter().all(|it| it.starts_with("http:")), "a declared port has a TCP route: {instances:?}");
     }
 }
 
