@@ -58,7 +58,7 @@ pub(crate) struct ControlConnection {
     attempt_wanted: Notify,
     /// Whether the last attempt has failed.
     has_failed: AtomicBool,
-    /// Whether a node that works has declined the last attempt. Tunnels may be possible then.
+    /// Whether the last attempt has reached a cluster that offers only tunnels.
     is_declined: AtomicBool,
     /// The addresses that may lead into the mesh, once a node has listed them.
     pub(crate) captured: watch::Sender<Option<Captured>>,
@@ -356,7 +356,7 @@ impl ControlConnection {
                 Some((used, opened)) if used == token => Ok(opened),
                 _ => self.open_at_any_node(&token).await,
             };
-            let is_declined = matches!(opened, Err(TunnelError::UnknownDestination(_) | TunnelError::Rejected(_)));
+            let is_declined = matches!(opened, Err(TunnelError::UnknownDestination(_)));
             self.is_declined.store(is_declined, Ordering::Relaxed);
             self.has_failed.store(opened.is_err(), Ordering::Relaxed);
             let next_attempt = async {

@@ -281,6 +281,20 @@ def denied_connections_are_refused_until_they_are_permitted(_):
         run("standby", "nft delete table inet weft")
 
 
+def a_caller_that_starts_without_any_role_is_refused(_):
+    Path("newcomer.token").write_text(admin("token create newcomer"))
+    site.install_rules("standby", "--capture 7411")
+    agent = site.start_agent("standby", "newcomer", "--capture 7411")
+    try:
+        until(lambda: "7411" in run("standby", "ss -ltn"))
+        stays_refused("standby", "db")
+        admin("grant add workload newcomer")
+        until(lambda: reaches("standby", "db", PORT))
+    finally:
+        stop(agent)
+        run("standby", "nft delete table inet weft")
+
+
 def callers_reach_a_host_that_the_nodes_have_no_route_to(_):
     for node in NODES:
         run(node, f"ip route add unreachable {ip('db')}/32")
@@ -596,6 +610,7 @@ CASES = [
     *writers.CASES,
     an_agent_that_reaches_no_node_stays_in_the_mesh,
     denied_connections_are_refused_until_they_are_permitted,
+    a_caller_that_starts_without_any_role_is_refused,
     callers_reach_a_host_that_the_nodes_have_no_route_to,
     the_rules_for_a_boot_refuse_the_mesh_of_the_last_state,
     a_node_that_is_cut_off_admits_no_revoked_caller,

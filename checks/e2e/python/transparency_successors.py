@@ -85,6 +85,17 @@ def a_successor_with_a_denied_service_serves_the_others(mesh):
             time.sleep(1)
 
 
+def a_check_finds_the_settings_that_the_cluster_rejects(mesh):
+    def check(flags):
+        return run("db", f"sh -c './weft {flags} agent {mesh.flags['db']} --check > /dev/null 2>&1; echo $?'").strip() == "0"
+
+    Path("unknown.token").write_text(Path("workload.token").read_text().strip()[:-4] + "0000")
+    assert check("--namespace shop --token-file workload.token")
+    run("front", "./weft --namespace other --token-file workload.token agent --capture 7411 --check")
+    assert not check("--namespace typo --token-file workload.token")
+    assert not check("--namespace shop --token-file unknown.token")
+
+
 def a_successor_with_another_service_needs_no_node(mesh):
     # The agent saves its table within a second.
     time.sleep(2)
@@ -114,6 +125,7 @@ CASES = [
     a_successor_takes_over_while_old_connections_go_on,
     no_connection_is_refused_while_agents_are_replaced,
     a_successor_with_a_denied_service_serves_the_others,
+    a_check_finds_the_settings_that_the_cluster_rejects,
     a_successor_with_another_service_needs_no_node,
     a_host_that_registers_again_as_unhealthy_stays_in_the_mesh,
 ]

@@ -19,7 +19,7 @@ pub(crate) fn run(args: &Args) -> Report {
     let check = NamespacedCheck {
         name: "transparency",
         script: "transparency.py",
-        cases: if args.how.is_some() { 1 } else { 41 },
+        cases: if args.how.is_some() { 1 } else { 43 },
         probe: "which ip psql pgbench && ls /usr/lib/postgresql/*/bin/initdb && nft list tables",
         packages: "iproute2, nftables and postgresql",
     };

@@ -49,6 +49,9 @@ pub struct Agent {
     /// Loopback port that accepts the connections which the rules of --print-rules redirect. Linux only.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub capture: Option<u16>,
+    /// Check that a node accepts the token, and with --serve that it has a role in the namespace, and exit.
+    #[arg(long)]
+    pub check: bool,
     /// Print nftables rules for an agent with these flags that runs as this user, and exit.
     #[arg(long, value_name = "UID")]
     pub print_rules: Option<u32>,

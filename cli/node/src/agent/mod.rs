@@ -71,6 +71,15 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         })?;
     }
 
+    if args.check {
+        let client = target.connect_following_redirects().await?;
+        let listed = match args.ports.is_empty() {
+            true => client.cluster().members().await.map(drop),
+            false => client.services().list().await.map(drop),
+        };
+        return Ok(listed?);
+    }
+
     let stop = stop_on_signal()?;
     let mut log = LogConfig::default();
     log.filter = std::env::var("WEFT_LOG__FILTER").unwrap_or(log.filter);
