@@ -10,7 +10,7 @@ use socket2::{Domain, Socket, Type};
 use weft_sdk::Client;
 
 use crate::facts::{Facts, json_values};
-use crate::node::Node;
+use crate::node::{Node, wait_until};
 use crate::release::Release;
 use crate::{block_on, endpoints, kafka};
 
@@ -67,7 +67,17 @@ impl Scenario {
         let mut facts = Facts::new();
         for step in self.steps(sections) {
             let name: Vec<&str> = step.command.split(' ').take_while(|word| !word.starts_with("--")).collect();
-            facts.extend(json_values(&name.join(" "), &step.run(node)?));
+            let mut output = step.run(node)?;
+            // A group has no cursors and an unknown lag while a leadership moves.
+            let is_incomplete = |output: &[Value]| output.iter().any(|it| it.get("lag").is_some_and(Value::is_null));
+            if step.command.starts_with("group describe") && is_incomplete(&output) {
+                output = wait_until(|| {
+                    let output = step.run(node)?;
+                    anyhow::ensure!(!is_incomplete(&output), "`{}` reports an unknown lag", step.command);
+                    Ok(output)
+                })?;
+            }
+            facts.extend(json_values(&name.join(" "), &output));
         }
         Ok(facts)
     }
